@@ -22,6 +22,8 @@ pub mod operations;
 pub mod problem;
 pub mod purged;
 pub mod random_key;
+pub mod receipts;
+pub mod replication_change;
 pub mod scan_cursors;
 pub mod settings;
 mod shard_id;

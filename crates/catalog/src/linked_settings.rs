@@ -50,6 +50,7 @@ impl NamespaceSettings {
             mode: _,
             shards: _,
             replication: _,
+            replication_change: _,
             groups: _,
             leader_zone: _,
             link: _,

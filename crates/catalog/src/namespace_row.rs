@@ -64,6 +64,11 @@ impl Row {
             if let Some(link) = &settings.link {
                 row.extend_from_slice(format!("link={}\n", serde_json::json!(link)).as_bytes());
             }
+            if let Some(change) = settings.replication_change {
+                row.extend_from_slice(
+                    format!("replication-change={}\n", serde_json::json!(change)).as_bytes(),
+                );
+            }
             if !settings.indexes.is_empty() {
                 row.extend_from_slice(
                     format!("indexes={}\n", serde_json::json!(settings.indexes)).as_bytes(),
@@ -103,8 +108,15 @@ impl Row {
         let text = std::str::from_utf8(text).map_err(|_| "settings in UTF-8")?;
 
         let mut changes = vec![NamespaceChange::Mode(mode), NamespaceChange::Shards(shards)];
+        let mut replication_change = None;
         for line in text.lines() {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
+            if word == "replication-change" {
+                replication_change =
+                    Some(serde_json::from_str(value).map_err(|_| "a change of replication")?);
+                continue;
+            }
+
             // `parse` handles the values that users can give, which these stored values are not.
             changes.push(match word {
                 "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
@@ -119,7 +131,7 @@ impl Row {
 
         let settings =
             NamespaceSettings::from_changes(&changes).map_err(|_| "a valid combination of settings")?;
-        Ok(Row::Kept { name: name.to_owned(), settings })
+        Ok(Row::kept(name, NamespaceSettings { replication_change, ..settings }))
     }
 }
 

@@ -66,7 +66,9 @@ impl Map {
             Change::NewDatabase { name, settings, also_used } => {
                 self.new_database(name, settings, *also_used)
             }
-            Change::Activate { id } => self.activate(*id),
+            Change::Activate { id } => self.activate_empty(*id),
+            Change::PlaceAgain { shard, members } => Ok(self.place_again(*shard, members)),
+            Change::EndReplicationChange { id, change } => Ok(self.end_replication_change(*id, *change)),
             Change::Nominate { shard, last, above, manager, members, why } => {
                 let previous = self.groups.get(shard).and_then(GroupRow::manager);
                 let answer = self.nominate(*shard, *last, *above, *manager, members)?;
@@ -316,10 +318,7 @@ impl Map {
         }
 
         let created = self.add_namespace(name, settings)?;
-        if let Some(row) = self.namespaces.get_mut(&old_id) {
-            row.dropped = true;
-        }
-        self.groups.retain(|shard, _| shard.namespace != old_id);
+        self.retire(old_id)?;
         Ok(created)
     }
 
@@ -368,8 +367,13 @@ impl Map {
     /// Changes the settings of a namespace. Returns `Outdated` if they stay the same. If the number of groups
     /// is fixed afterwards, the planner forgets what it has learnt about the namespace.
     fn set_namespace(&mut self, id: u16, changes: &[NamespaceChange]) -> Answer {
+        let version = self.cluster_version();
         let row = self.living_mut(id)?;
-        let settings = row.settings.with(changes)?;
+        let mut settings = row.settings.with(changes)?;
+        // Earlier releases have applied such changes at once, and their log entries must give the same map.
+        if Feature::StagedReplication.is_in(version) {
+            settings.stage_replication(&row.settings, version)?;
+        }
         if settings == row.settings {
             return Ok(Applied::Outdated);
         }
@@ -398,11 +402,9 @@ impl Map {
             return Ok(Applied::Outdated);
         }
 
-        let replaced = self.living_mut(id)?;
-        replaced.dropped = true;
-        let name = replaced.name.clone();
+        let name = self.living_mut(id)?.name.clone();
+        self.retire(id)?;
         self.decisions.forget(id);
-        self.groups.retain(|shard, _| shard.namespace != id);
 
         let row = self.living_mut(by)?;
         row.name = name;
@@ -417,10 +419,35 @@ impl Map {
             return refuse("a built-in namespace cannot be dropped");
         }
 
-        self.living_mut(id)?.dropped = true;
+        self.retire(id)?;
         self.decisions.forget(id);
-        self.groups.retain(|shard, _| shard.namespace != id);
         Ok(Applied::Done)
+    }
+
+    /// Marks a namespace as dropped, and removes its replica groups. Only an upper bound on their epochs remains.
+    fn retire(&mut self, id: u16) -> Result<(), Refused> {
+        self.living_mut(id)?.dropped = true;
+
+        if Feature::RisingEpochs.is_in(self.cluster_version()) {
+            let of_groups = self.groups_of(id).map(|(_, row)| row.register.epoch());
+            let highest = of_groups.fold(self.first_epoch_floor(), Epoch::max);
+            // The only node of a cluster takes one epoch of its own for each drop, of which the map does not learn.
+            self.dropped_epoch = Epoch::new(highest.get() + 1).or(Some(highest));
+        }
+
+        self.groups.retain(|shard, _| shard.namespace != id);
+        Ok(())
+    }
+
+    /// Returns the epoch above which a new group begins. Any node may have had a namespace of the same name while it
+    /// was standalone.
+    fn first_epoch_floor(&self) -> Epoch {
+        if !Feature::RisingEpochs.is_in(self.cluster_version()) {
+            return Epoch::ZERO;
+        }
+
+        let of_stores = self.nodes.values().map(|row| row.info.epoch);
+        of_stores.chain(self.dropped_epoch).max().unwrap_or_default()
     }
 
     /// Returns the replica groups that a strong namespace gets at its first use.
@@ -433,7 +460,7 @@ impl Map {
     }
 
     /// Marks a namespace as used. A strong namespace gets its first replica groups and their members at this point.
-    fn activate(&mut self, id: u16) -> Answer {
+    pub(crate) fn activate(&mut self, id: u16) -> Answer {
         let row = self.living_mut(id)?;
         if row.active {
             return Ok(Applied::Outdated);
@@ -465,7 +492,10 @@ impl Map {
     ) -> Answer {
         // The new epoch must exceed all epochs that the members' stores wrote in standalone mode.
         let stored_epoch = |store: &StoreId| self.nodes.get(store).map_or(Epoch::ZERO, |row| row.info.epoch);
-        let floor = members.as_slice().iter().map(stored_epoch).max().unwrap_or_default();
+        let mut floor = members.as_slice().iter().map(stored_epoch).max().unwrap_or_default();
+        if last == Epoch::ZERO {
+            floor = floor.max(self.first_epoch_floor());
+        }
 
         let Some(row) = self.groups.get_mut(&shard) else { return Ok(Applied::Outdated) };
         if row.register.epoch() != last {
@@ -490,6 +520,8 @@ impl Map {
             row.sealed_in = None;
         }
         row.nomination = Some(Nomination { epoch, manager, membership, led: false });
+        // The manager may acknowledge writes before the map learns that it leads.
+        row.empty_after = None;
         Ok(Applied::Nominated(epoch))
     }
 
@@ -541,7 +573,7 @@ impl Map {
     }
 
     /// Returns the row of a namespace, or refuses if it does not exist or has been dropped.
-    fn living_mut(&mut self, id: u16) -> Result<&mut NamespaceRow, Refused> {
+    pub(crate) fn living_mut(&mut self, id: u16) -> Result<&mut NamespaceRow, Refused> {
         let row = self.namespaces.get_mut(&id).filter(|row| !row.dropped);
         row.ok_or_else(|| Refused(format!("there is no namespace with the number {id}")))
     }

@@ -6,8 +6,9 @@
 
 use crate::decommission::{name_of, names};
 use crate::detector::View;
-use crate::map::Map;
+use crate::map::{Map, pairs};
 use kvorum_catalog::Mode;
+use kvorum_catalog::replication_change::ReplicationChange;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,18 @@ pub struct AvailableReport {
     pub sources: BTreeSet<StoreId>,
     /// The namespaces with a damaged file on the node.
     pub damaged: BTreeSet<u16>,
+    /// The changes of replication factors that the node follows, by namespace.
+    #[serde(with = "pairs", skip_serializing_if = "BTreeMap::is_empty")]
+    pub changes: BTreeMap<u16, ChangeProgress>,
+}
+
+/// A node's report that all its writes to a namespace reach the quorums of both factors of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeProgress {
+    /// The change that the node follows.
+    pub change: ReplicationChange,
+    /// Whether the node has also copied all its entries to their new replicas.
+    pub has_copied: bool,
 }
 
 /// A running node that still has to fetch entries of available namespaces.
@@ -90,20 +103,18 @@ impl Map {
     /// Returns whether every slot of an available namespace has its default quorum without the nodes for which
     /// `is_missing` holds.
     pub fn has_quorum_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
-        let copies = self.wanted(namespace);
-        copies - self.most_replicas_on(copies, is_missing) > copies / 2
+        self.quorum_sizes(namespace)
+            .all(|copies| copies - self.most_replicas_on(copies, &is_missing) > copies / 2)
     }
 
     /// Returns whether every write that was acknowledged with the default quorum has a copy without those nodes.
     pub fn has_copy_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
-        let copies = self.wanted(namespace);
-        self.most_replicas_on(copies, is_missing) <= copies / 2
+        self.quorum_sizes(namespace).all(|copies| self.most_replicas_on(copies, &is_missing) <= copies / 2)
     }
 
     /// Returns whether every key has a replica on another node than those.
     pub fn has_replica_without(&self, namespace: u16, is_missing: impl Fn(StoreId) -> bool) -> bool {
-        let copies = self.wanted(namespace);
-        self.most_replicas_on(copies, is_missing) < copies
+        self.quorum_sizes(namespace).all(|copies| self.most_replicas_on(copies, &is_missing) < copies)
     }
 
     /// Returns the highest number of a slot's `copies` replicas that can be on the selected nodes, given their zones.
@@ -113,6 +124,27 @@ impl Map {
         });
         most_replicas_on(nodes, copies)
     }
+}
+
+/// Returns a node's progress in a change of the replication factor, if it has reported that it follows it.
+pub(crate) fn progress(
+    view: &View,
+    store: StoreId,
+    id: u16,
+    change: ReplicationChange,
+) -> Option<&ChangeProgress> {
+    view.available.get(&store)?.changes.get(&id).filter(|progress| progress.change == change)
+}
+
+/// Returns the nodes that still have to copy their entries for a change.
+pub(crate) fn copying_nodes(map: &Map, view: &View, id: u16, change: ReplicationChange) -> Vec<StoreId> {
+    let placement = Some(map.placement_digest());
+    let has_copied = |store: &StoreId| {
+        // Under another placement, the node may have other entries, and they may have other replicas.
+        view.available.get(store).is_some_and(|report| report.placement == placement)
+            && progress(view, *store, id, change).is_some_and(|progress| progress.has_copied)
+    };
+    map.eligible().map(|(store, _)| store).filter(|store| !has_copied(store)).collect()
 }
 
 /// What has to remain of each slot.
@@ -189,18 +221,28 @@ impl<'a> AvailableReplicas<'a> {
         self.in_use().filter(|id| !self.map.has_quorum_without(*id, is_missing)).collect()
     }
 
-    /// Returns the running nodes that still have to fetch entries of namespaces in use.
+    /// Returns the running nodes that still have to fetch entries of namespaces in use, or to receive them because the
+    /// replication factor has changed.
     pub(crate) fn fetching(&self) -> Vec<Fetching> {
         let in_use: Vec<u16> = self.in_use().collect();
+        let changes = self.map.replication_changes().filter(|(id, _)| in_use.contains(id));
+        let copying: BTreeMap<u16, Vec<StoreId>> =
+            changes.map(|(id, change)| (id, copying_nodes(self.map, self.view, id, change))).collect();
+
         let of_node = |(store, _)| {
             if !self.view.is_alive(store) {
                 return None;
             }
 
             let report = self.view.available.get(&store)?;
-            let namespaces: Vec<u16> =
-                in_use.iter().copied().filter(|id| self.is_incomplete(store, *id)).collect();
-            let sources = report.sources.iter().copied().collect();
+            let senders =
+                |id: &u16| copying.get(id).into_iter().flatten().copied().filter(|other| *other != store);
+            let lacks_entries = |id: &u16| self.is_incomplete(store, *id) || senders(id).next().is_some();
+            let namespaces: Vec<u16> = in_use.iter().copied().filter(lacks_entries).collect();
+
+            let mut sources = report.sources.clone();
+            sources.extend(namespaces.iter().flat_map(senders));
+            let sources = sources.into_iter().collect();
             (!namespaces.is_empty()).then_some(Fetching { store, namespaces, sources })
         };
         self.map.eligible().filter_map(of_node).collect()

@@ -4,8 +4,9 @@ use super::*;
 use crate::change::Change;
 use crate::decommission::check_forced_removal;
 use crate::map::{ClusterId, NamespaceRow, NodeInfo};
+use crate::replication_change::completions;
 use crate::safety::{has_caught_up, obstacles_to_replacing, obstacles_to_stopping, zones_at_risk};
-use kvorum_catalog::settings::NamespaceSettings;
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::version::NEWEST;
 
 const CARTS: u16 = 17;
@@ -213,4 +214,27 @@ fn zones_protect_an_available_namespace_from_cluster_version_5() {
     assert!(before.map.nodes.values().all(|row| row.info.zone.is_empty()), "0.3.0 would drop the zones");
     assert_eq!(risks(&before).len(), 3);
     assert_eq!(risks(&before)[0], ("a".to_owned(), "keys of `carts`".to_owned()));
+}
+
+/// Regression test: `may-stop` judged by the new factor, although the entries still had one copy.
+#[test]
+fn no_node_may_stop_until_all_have_copied_their_entries_for_a_higher_factor() {
+    let raise = Change::SetNamespace { id: CARTS, changes: vec![NamespaceChange::Replication(None)] };
+    let mut earlier = Case::new(&[""; 3], 6, Some(1));
+    earlier.map.apply(&raise).unwrap();
+    assert_eq!(earlier.map.replication_changes().count(), 0, "as release 0.5.0 applies this entry");
+
+    let mut case = Case::new(&[""; 3], NEWEST, Some(1));
+    case.map.apply(&raise).unwrap();
+    let (_, change) = case.map.replication_changes().next().unwrap();
+
+    for number in 1..=3 {
+        assert_eq!(completions(&case.map, &case.view).count(), 0);
+        assert!(!case.may_stop(1) && !case.replicas().fetching().is_empty());
+        case.report(number).changes.insert(CARTS, ChangeProgress { change, has_copied: true });
+    }
+
+    let end = completions(&case.map, &case.view).next().unwrap();
+    case.map.apply(&end).unwrap();
+    assert!(case.may_stop(1));
 }

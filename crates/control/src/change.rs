@@ -4,6 +4,7 @@ use crate::decisions::Step;
 use crate::map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, NodeState, ShardId, pairs};
 use crate::pieces::Pieces;
 use kvorum_catalog::functions::FunctionsChange;
+use kvorum_catalog::replication_change::ReplicationChange;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::users::UsersChange;
 use kvorum_catalog::version::Feature;
@@ -52,6 +53,10 @@ pub enum Change {
 
     /// Assigns members to the groups of a namespace at its first use.
     Activate { id: u16 },
+    /// Gives a group other members, if it is still known to hold nothing.
+    PlaceAgain { shard: ShardId, members: Members },
+    /// Ends this change of an available namespace's replication factor, for which all nodes have copied their entries.
+    EndReplicationChange { id: u16, change: ReplicationChange },
     /// Nominates a replica to lead a group in a new epoch, if `last` is still the group's latest epoch.
     Nominate {
         shard: ShardId,
@@ -111,6 +116,8 @@ impl Change {
             Change::IfUnchanged { change, .. } => change.feature().max(Some(Feature::ConditionalChanges)),
             Change::Decide(step) => Some(step.feature()),
             Change::PermitStop { .. } | Change::EndStopPermit { .. } => Some(Feature::StopPermits),
+            Change::PlaceAgain { .. } => Some(Feature::RepeatedPlacement),
+            Change::EndReplicationChange { .. } => Some(Feature::StagedReplication),
             Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
                 Some(Feature::ReplicaGroups)
             }
@@ -315,6 +322,11 @@ mod tests {
                 also_used: true,
             },
             Change::Activate { id: 3 },
+            Change::PlaceAgain { shard, members: members.clone() },
+            Change::EndReplicationChange {
+                id: 3,
+                change: ReplicationChange { former: 1, target: 3, serial: 1 },
+            },
             Change::Nominate {
                 shard,
                 last,

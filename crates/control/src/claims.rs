@@ -102,7 +102,7 @@ impl Control {
 /// only member, or an available one with a single copy, because every node stores a part of that.
 fn only_copy_on(map: &Map, store: StoreId) -> Option<String> {
     let strong = map.groups.iter().filter(|(_, row)| row.acting().as_slice() == [store]);
-    let available = map.available_namespaces().filter(|id| map.wanted(*id) == 1);
+    let available = map.available_namespaces().filter(|id| map.fewest_copies(*id) == 1);
     strong.map(|(first, _)| first.namespace).chain(available).next().map(|id| map.namespace_name(id))
 }
 

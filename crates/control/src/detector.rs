@@ -130,6 +130,8 @@ pub(crate) struct View {
     pub sealed: BTreeMap<ShardId, BTreeMap<StoreId, Epoch>>,
     /// The cluster version that each running node has recorded in its store.
     pub stored_versions: BTreeMap<StoreId, u16>,
+    /// The version of the map that each live node has.
+    pub map_versions: BTreeMap<StoreId, u64>,
     /// The data of available namespaces that leaving nodes still hold.
     pub remaining: BTreeMap<StoreId, Remaining>,
     /// The zones of the nodes that have one, dead nodes included.
@@ -436,6 +438,7 @@ impl Detector {
             view.alive.insert(store, heard.since);
             view.boots.insert(store, heard.boot);
             view.stored_versions.insert(store, heard.stored_version);
+            view.map_versions.insert(store, heard.map_version);
             view.hears.insert(store, heard.hears.clone());
             view.sync_micros.insert(store, heard.sync_micros);
             view.congested.extend(heard.congested.iter().map(|other| (store, *other)));

@@ -60,6 +60,7 @@ mod regroup_tests;
 #[cfg(test)]
 mod repair_tests;
 mod replica_report;
+mod replication_change;
 mod safety;
 mod state_machine;
 mod stop_permit;
@@ -78,7 +79,7 @@ mod voter_changes;
 mod voters;
 mod welcome;
 
-pub use available::{AvailableReport, Fetching, most_replicas_on};
+pub use available::{AvailableReport, ChangeProgress, Fetching, most_replicas_on};
 pub use bootstrap::Bootstrap;
 pub use change::{Applied, Change};
 pub use clocks::ClockComparison;

@@ -8,6 +8,7 @@ use kvorum_catalog::ShardRange;
 use kvorum_catalog::functions::Libraries;
 use kvorum_catalog::namespace::{BUILT_IN, database_number};
 use kvorum_catalog::settings::NamespaceSettings;
+pub(crate) use kvorum_catalog::settings::REPLICATION_DEFAULT;
 use kvorum_catalog::users::Users;
 use kvorum_sync::{Epoch, Members, Membership, Register, StoreId};
 use serde::{Deserialize, Serialize};
@@ -17,9 +18,6 @@ use std::fmt;
 /// The maximum number of nodes in a map, including removed ones. The node slot of a hybrid timestamp has 10
 /// bits.
 pub(crate) const NODES_MAX: usize = 1024;
-
-/// The replication factor of a namespace that sets none, if the cluster has that many nodes.
-pub(crate) const REPLICATION_DEFAULT: u8 = 3;
 
 /// The maximum length of a node's name or address, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
@@ -225,6 +223,10 @@ pub struct GroupRow {
     pub nomination: Option<Nomination>,
     /// Stores that are being caught up, to become members.
     pub learners: Members,
+    /// The version of the map before the group got its members, for as long as it is known to hold nothing: it began empty,
+    /// and no replica has been nominated to lead it. It is not set before cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub empty_after: Option<u64>,
 }
 
 /// The split or merge that created a replica group.
@@ -243,7 +245,15 @@ impl GroupRow {
     pub fn new(shards: u16, members: Members) -> GroupRow {
         let register = Register::new(members);
         let learners = Members::of(&[]);
-        GroupRow { shards, origin: None, sealed_in: None, register, nomination: None, learners }
+        GroupRow {
+            shards,
+            origin: None,
+            sealed_in: None,
+            register,
+            nomination: None,
+            learners,
+            empty_after: None,
+        }
     }
 
     /// Returns the shards of the group, given its first one.
@@ -332,6 +342,10 @@ pub struct Map {
     /// The permission to stop. It is not used before cluster version 6.
     #[serde(default, skip_serializing_if = "StopPermit::is_unused")]
     pub stop_permit: StopPermit,
+    /// An epoch that no dropped namespace has exceeded. New groups begin above it, so that no version which a client has
+    /// read stands for another value in a namespace of the same name. It is not used before cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped_epoch: Option<Epoch>,
 }
 
 fn one() -> u16 {

@@ -1,10 +1,11 @@
 //! Chooses the nodes that store a replica group, by replica count. The choice is deterministic, so all nodes
 //! agree on it.
 
-use crate::map::{Map, NodeState, ShardId};
+use crate::change::{Applied, Refused};
+use crate::map::{GroupRow, Map, NodeState, ShardId};
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::version::Feature;
-use kvorum_sync::StoreId;
+use kvorum_sync::{Members, StoreId};
 use std::collections::BTreeMap;
 
 /// Returns the `count` candidates that store the fewest groups. Ties are broken by a hash of group and node,
@@ -36,7 +37,7 @@ pub(crate) fn even_groups(namespace: u16, shards: u16, groups: u16) -> Vec<Shard
 enum Suitability {
     Serving,
     Draining,
-    /// A group whose first members are mostly down cannot elect a leader, and so cannot replace them.
+    /// A group whose first members are mostly down cannot elect a leader until it has been placed again.
     Down,
 }
 
@@ -76,6 +77,32 @@ pub(crate) fn first_members(map: &Map, groups: Vec<ShardRange>) -> Vec<(ShardRan
             (shards, members)
         })
         .collect()
+}
+
+impl Map {
+    /// Marks a namespace as used, and records that its groups hold nothing yet.
+    pub(crate) fn activate_empty(&mut self, id: u16) -> Result<Applied, Refused> {
+        let applied = self.activate(id)?;
+
+        // The only node of a cluster accepts writes without waiting for a nomination.
+        let is_empty = applied == Applied::Done && !self.is_standalone();
+        if is_empty && Feature::RepeatedPlacement.is_in(self.cluster_version()) {
+            for (_, row) in self.groups.iter_mut().filter(|(first, _)| first.namespace == id) {
+                row.empty_after = Some(self.version);
+            }
+        }
+        Ok(applied)
+    }
+
+    /// Replaces the members of a group. Returns `Outdated` unless it is known to hold nothing.
+    pub(crate) fn place_again(&mut self, shard: ShardId, members: &Members) -> Applied {
+        let Some(row) = self.groups.get_mut(&shard).filter(|row| row.empty_after.is_some()) else {
+            return Applied::Outdated;
+        };
+
+        *row = GroupRow { empty_after: Some(self.version), ..GroupRow::new(row.shards, members.clone()) };
+        Applied::Done
+    }
 }
 
 /// A number that depends on all bits of group and store (splitmix64's finalizer).

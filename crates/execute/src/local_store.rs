@@ -22,9 +22,9 @@ use crate::counters::write_sizes::WriteSizes;
 use crate::evaluate::long::LongCommands;
 use crate::evaluate::{CodeRegistry, LongScripts};
 use crate::functions::Functions;
-use crate::namespaces::Table;
 use crate::namespaces::shard::Shard;
 use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
+use crate::namespaces::{Namespace, Table};
 use crate::pubsub::PubSub;
 use crate::search::permits::SearchPermits;
 use crate::search::published::PublishedIndexes;
@@ -56,6 +56,8 @@ pub struct LocalStore {
     pub fs: Arc<dyn Fs>,
     pub store_id: [u8; 16],
     pub epoch: u64,
+    /// The epoch in which a new namespace begins in standalone mode. It is above those of all dropped namespaces.
+    pub(crate) first_epoch: AtomicU64,
     pub time: Arc<Time>,
     pub hybrid: HybridClock,
     pub clock: Arc<dyn Clock>,
@@ -167,6 +169,7 @@ impl LocalStore {
             fs: parts.storage.fs,
             store_id,
             epoch,
+            first_epoch: AtomicU64::new(epoch),
         };
 
         // Only a new store without a cluster records its cluster version here. In a cluster the store takes
@@ -302,6 +305,11 @@ impl LocalStore {
         let replication =
             self.namespaces.get(namespace.id()).and_then(|namespace| namespace.settings().replication);
         default_copies(replication)
+    }
+
+    /// Returns whether a namespace keeps the values that lose against a concurrent write.
+    pub fn keeps_siblings(&self, namespace: NamespaceId) -> bool {
+        self.namespaces.get(namespace.id()).is_some_and(Namespace::keeps_siblings)
     }
 
     /// Returns a namespace's durability class for connections that did not choose one.

@@ -9,6 +9,7 @@ use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::prefetch::Prefetch;
 use crate::history::moment::PastMoment;
 use bytes::Bytes;
+use kvorum_catalog::receipts::Receipts;
 use kvorum_catalog::{Commit, Error, NamespaceId, Result, ShardId};
 use kvorum_engine::Sequence;
 use kvorum_model::{ErrorReply, Reply};
@@ -87,9 +88,16 @@ pub struct Written {
     pub sequence: Sequence,
     /// The highest op id written in each replicated shard. Bounded by the number of shards.
     pub shards: BTreeMap<ShardId, u64>,
+    /// The copies of the writes to available namespaces of a cluster, once the connection has used one.
+    pub receipts: Option<Arc<Receipts>>,
 }
 
 impl Written {
+    /// Returns whether the replicas of an available namespace have stored a write that no command can make them sync.
+    pub fn has_unsynced_copies(&self) -> bool {
+        self.receipts.as_ref().is_some_and(|receipts| receipts.has_unsynced())
+    }
+
     /// Records a write to a shard. A `version` of zero means that nothing was written.
     pub fn note(&mut self, shard: ShardId, version: u64) {
         if version > 0 {

@@ -260,10 +260,10 @@ impl ShardRepair {
             }
             (Some(local), Some(remote)) if local.version == remote.version => {
                 // Replace a shadow (the marker of a removed copy) with the real entry on a node that
-                // should store it.
-                if remote.shadow && should_store(self.peer, local) {
+                // should store it, and likewise an entry that has got more copies since.
+                if (remote.shadow || remote.from < local.from) && should_store(self.peer, local) {
                     self.push.push_back(local.key.clone());
-                } else if local.shadow && should_store(me.store_id(), remote) {
+                } else if (local.shadow || local.from < remote.from) && should_store(me.store_id(), remote) {
                     self.fetch.push(remote.key.clone());
                 } else if local.siblings_digest != remote.siblings_digest
                     && should_store(self.peer, local)

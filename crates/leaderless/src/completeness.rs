@@ -33,6 +33,7 @@ impl LeaderlessService {
         let Some(host) = self.host() else { return AvailableReport::default() };
         let used = map.available_namespaces().filter(|id| is_served(&host, *id) && !is_unused(&host, *id));
         let mut report = AvailableReport { used: used.collect(), ..AvailableReport::default() };
+        report.changes = self.factor_progress.report(&placement);
         if !placement.has(self.me) {
             // A node that is being removed owns no slots.
             report.placement = Some(map.placement_digest());

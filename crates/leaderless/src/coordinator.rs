@@ -2,6 +2,7 @@
 //! the fastest `ack` have responded, and then emits hints and read repairs for replicas that are out of date.
 
 use super::mutations::{Mutation, has_test_mutation};
+use super::preference_list::Quorum;
 use super::wire::{ReplicaRequest, ReplicaResponse, WriteReason};
 use super::{Entry, Placement};
 use bytes::Bytes;
@@ -17,6 +18,16 @@ pub enum Operation {
         /// The number of replicas to ask.
         from: u8,
     },
+}
+
+impl Operation {
+    /// Returns the number of replicas that store the key.
+    pub(crate) fn from(&self) -> u8 {
+        match self {
+            Operation::Write(entry) => entry.from,
+            Operation::Read { from } => *from,
+        }
+    }
 }
 
 /// An input to the coordinator.
@@ -68,7 +79,9 @@ pub enum Outcome {
 pub(crate) struct Coordinator {
     key: Bytes,
     operation: Operation,
-    ack: u8,
+    quorum: Quorum,
+    /// The quorum that is needed as well while the namespace's replication factor is changing.
+    former: Option<Quorum>,
     /// The full preference list of the key's slot.
     placement: Vec<StoreId>,
     /// The replies of the contacted replicas, in preference order. Replicas after the first `from` are
@@ -92,15 +105,23 @@ impl Coordinator {
     pub(crate) fn begin(
         key: Bytes,
         slot: u16,
-        operation: Operation,
+        mut operation: Operation,
         ack: u8,
+        former: Option<Quorum>,
         placement: &Placement,
     ) -> (Coordinator, Vec<CoordinatorAction>) {
+        let quorum = Quorum { ack, from: operation.from() };
+        let widest = former.map_or(quorum.from, |former| former.from.max(quorum.from));
+        if let Operation::Write(entry) = &mut operation {
+            entry.from = widest;
+        }
+
         let placement = placement.preference_list(slot);
         let mut coordinator = Coordinator {
             key,
             operation,
-            ack,
+            quorum,
+            former,
             placement,
             replies: Vec::new(),
             is_answered: false,
@@ -108,7 +129,7 @@ impl Coordinator {
         };
 
         let mut actions = Vec::new();
-        coordinator.ask_up_to(coordinator.from(), &mut actions);
+        coordinator.ask_up_to(widest, &mut actions);
         // The preference list may have shrunk since the caller checked `from`, so the request can fail
         // immediately.
         coordinator.decide(&mut actions);
@@ -158,25 +179,20 @@ impl Coordinator {
         actions
     }
 
-    fn from(&self) -> u8 {
-        match &self.operation {
-            Operation::Write(entry) => entry.from,
-            Operation::Read { from } => *from,
-        }
-    }
-
     /// Adds a `Send` action and a pending reply for each of the first `count` nodes of the key's preference list that has
     /// not been contacted yet.
     fn ask_up_to(&mut self, count: u8, actions: &mut Vec<CoordinatorAction>) {
+        // An incomplete replica decides by these numbers whether it may count. It must not miss what the former quorum has.
+        let Quorum { ack, from } = self.former.unwrap_or(self.quorum);
         for store in self.placement.iter().take(usize::from(count)).skip(self.replies.len()) {
             let key = self.key.clone();
             let request = match &self.operation {
                 Operation::Write(entry) => ReplicaRequest::Write {
                     key,
                     entry: entry.clone(),
-                    reason: WriteReason::Client { ack: self.ack },
+                    reason: WriteReason::Client { ack: ack.max(self.quorum.ack) },
                 },
-                Operation::Read { from } => ReplicaRequest::Read { key, ack: self.ack, from: *from },
+                Operation::Read { .. } => ReplicaRequest::Read { key, ack, from },
             };
             actions.push(CoordinatorAction::Send(*store, request));
             self.replies.push(Reply::Pending);
@@ -200,12 +216,9 @@ impl Coordinator {
         }
     }
 
-    /// Emits the outcome as soon as it is known, and ends the request once no reply is pending.
-    ///
-    /// The request succeeds once `ack` of the first `from` replicas, which are those that store the key, have answered.
-    /// It fails as soon as that has become impossible.
-    fn decide(&mut self, actions: &mut Vec<CoordinatorAction>) {
-        let counted = || self.replies.iter().take(usize::from(self.from()));
+    /// Returns how many of the first `from` replicas have answered, and how many may still do so.
+    fn count(&self, from: u8) -> (u8, u8) {
+        let counted = || self.replies.iter().take(usize::from(from));
         let answered = counted()
             .filter(|reply| match reply {
                 Reply::Pending => false,
@@ -215,19 +228,30 @@ impl Coordinator {
             })
             .count() as u8;
         let pending = counted().filter(|reply| **reply == Reply::Pending).count() as u8;
+        (answered, pending)
+    }
 
-        if !self.is_answered {
-            let outcome = if answered >= self.ack {
-                Some(self.outcome())
-            } else if answered + pending < self.ack {
-                Some(Outcome::TooFew { at_most: answered + pending })
-            } else {
-                None
-            };
-            if let Some(outcome) = outcome {
-                self.is_answered = true;
-                actions.push(CoordinatorAction::Done(outcome));
+    /// Returns the outcome, if it is known. The request succeeds once each of its quorums has answered, and fails as soon
+    /// as that has become impossible.
+    fn known_outcome(&self) -> Option<Outcome> {
+        let mut is_reached = true;
+        for Quorum { ack, from } in [self.quorum].into_iter().chain(self.former) {
+            let (answered, pending) = self.count(from);
+            if answered + pending < ack {
+                return Some(Outcome::TooFew { at_most: answered + pending });
             }
+            is_reached &= answered >= ack;
+        }
+        is_reached.then(|| self.outcome())
+    }
+
+    /// Emits the outcome as soon as it is known, and ends the request once no reply is pending.
+    fn decide(&mut self, actions: &mut Vec<CoordinatorAction>) {
+        if !self.is_answered
+            && let Some(outcome) = self.known_outcome()
+        {
+            self.is_answered = true;
+            actions.push(CoordinatorAction::Done(outcome));
         }
 
         if self.replies.iter().all(|reply| *reply != Reply::Pending) {

@@ -7,11 +7,13 @@ use super::counts;
 use super::durable_replies::PendingReply;
 use super::hints::Hint;
 use super::in_flight::{OutgoingRequests, Request, answered};
+use super::preference_list::Quorum;
 use super::replica::Refusal;
 use super::request::{ClientRequest, RequestContext};
 use super::service::{ANSWER_TIME_MAX, CachedResult, LeaderlessService, RETRY_AFTER, durability_of};
 use super::wire::{decode_response, encode_request};
-use super::{Outcome, ReplicaRequest, ReplicaResponse, WriteReason};
+use super::{Operation, Outcome, ReplicaRequest, ReplicaResponse, WriteReason};
+use kvorum_catalog::receipts::{Receipt, Receipts};
 use kvorum_catalog::{Error, Result};
 use kvorum_model::slot;
 use kvorum_sync::{Lane, StoreId};
@@ -45,9 +47,35 @@ impl LeaderlessService {
     /// with [`Error::TooFew`] if they do not. The request continues after the client was answered, and after the client
     /// went away.
     pub async fn coordinate(self: &Arc<Self>, wanted: ClientRequest) -> Result<Outcome> {
+        self.coordinate_with(wanted, None).await
+    }
+
+    /// Like [`LeaderlessService::coordinate`], but also counts the copies of a write in the `receipts` of its connection.
+    pub async fn coordinate_for(
+        self: &Arc<Self>,
+        wanted: ClientRequest,
+        receipts: &Arc<Receipts>,
+    ) -> Result<Outcome> {
+        let Operation::Write(entry) = &wanted.operation else { return self.coordinate(wanted).await };
+
+        let replicas = entry.from.min(u8::try_from(self.nodes()).unwrap_or(u8::MAX));
+        let receipt = receipts.begin(wanted.ack, replicas);
+        if !self.is_synced(wanted.namespace, wanted.durability) {
+            receipt.note_unsynced();
+        }
+        self.coordinate_with(wanted, Some(Arc::new(receipt))).await
+    }
+
+    async fn coordinate_with(
+        self: &Arc<Self>,
+        wanted: ClientRequest,
+        receipt: Option<Arc<Receipt>>,
+    ) -> Result<Outcome> {
         let ack = wanted.ack.into();
         let outcome = loop {
-            let context = RequestContext::for_client(wanted.namespace, &self.placement(), wanted.durability);
+            let mut context =
+                RequestContext::for_client(wanted.namespace, &self.placement(), wanted.durability);
+            context.receipt.clone_from(&receipt);
             let request = self.enter(wanted.clone(), context);
             if !request.is_over() {
                 // Let other ready tasks run first, so that their requests and writes join the same batch.
@@ -78,9 +106,11 @@ impl LeaderlessService {
     /// Starts a coordinator for a client's request, enters it into the table of requests in flight, and contacts the
     /// replicas. Requests to other nodes may stay queued until the next `flush`.
     fn enter(self: &Arc<Self>, wanted: ClientRequest, context: RequestContext) -> Arc<Request> {
-        let ClientRequest { key, operation, ack, .. } = &wanted;
+        let ClientRequest { namespace, key, operation, ack, .. } = &wanted;
+        let placement = &context.placement;
+        let former = placement.former_quorum(*namespace, Quorum { ack: *ack, from: operation.from() });
         let (coordinator, actions) =
-            Coordinator::begin(key.clone(), slot(key), operation.clone(), *ack, &context.placement);
+            Coordinator::begin(key.clone(), slot(key), operation.clone(), *ack, former, placement);
         let until = Instant::now() + ANSWER_TIME_MAX;
         let request = self.in_flight.begin(wanted, context, coordinator, until);
 
@@ -230,9 +260,12 @@ impl LeaderlessService {
                         let service = Arc::clone(self);
                         let wanted = &request.wanted;
                         let hint = Hint { to, namespace: wanted.namespace, key: wanted.key.clone(), entry };
+                        let receipt = request.context.receipt.clone();
                         // There is no runtime when `stop` calls this at shutdown. It may block, so store the hint here.
                         match Handle::try_current() {
-                            Ok(runtime) => _ = runtime.spawn(async move { service.store_hint(hint).await }),
+                            Ok(runtime) => {
+                                _ = runtime.spawn(async move { service.store_hint(hint, receipt).await });
+                            }
                             Err(_) => service.count_hint(service.hints.lock().add(&hint)),
                         }
                     }

@@ -20,13 +20,13 @@ fn entry(version: u64, from: u8) -> Entry {
 
 fn write(from: u8, ack: u8) -> (Coordinator, Vec<CoordinatorAction>, Vec<StoreId>) {
     let (coordinator, steps) =
-        Coordinator::begin("k".into(), SLOT, Operation::Write(entry(10, from)), ack, &placement(5));
+        Coordinator::begin("k".into(), SLOT, Operation::Write(entry(10, from)), ack, None, &placement(5));
     (coordinator, steps, placement(5).preference_list(SLOT))
 }
 
 fn read(from: u8, ack: u8) -> (Coordinator, Vec<StoreId>) {
     let (coordinator, steps) =
-        Coordinator::begin("k".into(), SLOT, Operation::Read { from }, ack, &placement(5));
+        Coordinator::begin("k".into(), SLOT, Operation::Read { from }, ack, None, &placement(5));
     assert_eq!(steps.len(), usize::from(from));
     (coordinator, placement(5).preference_list(SLOT))
 }
@@ -189,7 +189,7 @@ fn a_response_of_the_wrong_kind_counts_as_a_failure() {
 #[test]
 fn a_write_fails_immediately_if_ack_exceeds_the_number_of_nodes() {
     let (coordinator, steps) =
-        Coordinator::begin("k".into(), SLOT, Operation::Write(entry(1, 3)), 3, &placement(2));
+        Coordinator::begin("k".into(), SLOT, Operation::Write(entry(1, 3)), 3, None, &placement(2));
     assert_eq!(done(&steps), Some(&Outcome::TooFew { at_most: 2 }));
     assert!(!coordinator.is_over());
 }

@@ -40,6 +40,8 @@ pub(crate) struct Hints {
     tree: Tree,
     bytes_max_per_node: u64,
     bytes: HashMap<StoreId, u64>,
+    /// How often the hints of each node have all been delivered since the start. Each time ends a round.
+    rounds: HashMap<StoreId, u64>,
     dropped: u64,
 }
 
@@ -55,7 +57,14 @@ impl Hints {
             }
         }
 
-        Ok(Hints { store: store.clone(), tree, bytes_max_per_node, bytes, dropped: 0 })
+        Ok(Hints {
+            store: store.clone(),
+            tree,
+            bytes_max_per_node,
+            bytes,
+            rounds: HashMap::new(),
+            dropped: 0,
+        })
     }
 
     /// Stores a hint, which is a write kept for an unreachable node, unless there is one for that key that is at least as
@@ -132,7 +141,15 @@ impl Hints {
 
         let bytes = self.bytes.entry(hint.to).or_default();
         *bytes = bytes.saturating_sub(size(key.len(), found.value.len()));
+        if *bytes == 0 {
+            *self.rounds.entry(hint.to).or_default() += 1;
+        }
         Ok(())
+    }
+
+    /// Returns the number of the round that delivers the present hints of a node. All earlier rounds have ended.
+    pub(crate) fn round(&self, to: StoreId) -> u64 {
+        self.rounds.get(&to).copied().unwrap_or(0)
     }
 
     /// Removes all hints for nodes that will not come back. Blocks on disk I/O.

@@ -1,6 +1,7 @@
 //! The interface between this crate and the node that it runs in.
 
 use kvorum_catalog::clock::HybridClock;
+use kvorum_catalog::replication_change::ReplicationChange;
 use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Durability, Store, Tree};
 use std::sync::Arc;
@@ -25,6 +26,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// The tombstone grace period of a namespace, in milliseconds.
     fn grace_ms(&self, namespace: u16) -> Option<u64>;
+
+    /// Returns the change of a namespace's replication factor, once the node's commands use the new factor.
+    fn replication_change(&self, namespace: u16) -> Option<ReplicationChange>;
 
     /// Returns the durability class for a write to a namespace, given the class that the client requested.
     fn durability(&self, namespace: u16, asked: Option<Durability>) -> Durability;

@@ -359,7 +359,7 @@ mod tests {
             ack: 2,
             durability: None,
         };
-        let (coordinator, steps) = Coordinator::begin("k".into(), 0, operation, 2, &placement);
+        let (coordinator, steps) = Coordinator::begin("k".into(), 0, operation, 2, None, &placement);
         let context = RequestContext::for_client(16, &placement, None);
         let request = in_flight.begin(wanted, context, coordinator, Instant::now());
         (request, steps)
@@ -392,7 +392,8 @@ mod tests {
             let entry =
                 Entry { version: 1, value: None, expires_at: None, from: 3, shadow: false, base: None };
             let operation = Operation::Write(entry);
-            let (coordinator, _) = Coordinator::begin("k".into(), 0, operation.clone(), ack, &placement);
+            let (coordinator, _) =
+                Coordinator::begin("k".into(), 0, operation.clone(), ack, None, &placement);
             let wanted = ClientRequest { namespace: 16, key: "k".into(), operation, ack, durability: None };
             let context = RequestContext::for_client(16, &placement, None);
             let request = in_flight.begin(wanted, context, coordinator, Instant::now());

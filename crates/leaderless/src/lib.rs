@@ -15,6 +15,8 @@ mod counts;
 mod decommission;
 mod durable_replies;
 mod entry;
+mod factor_changes;
+mod factor_progress;
 mod heartbeat;
 mod hints;
 mod host;

@@ -1,6 +1,7 @@
 //! Auxiliary reads: the concurrently written values (siblings) of a key, the version that a new write is
 //! based on, and the key that a scan cursor refers to.
 
+use super::preference_list::Quorum;
 use super::request::{ClientRequest, RequestContext};
 use super::service::{LeaderlessService, keeps_siblings};
 use super::siblings::Siblings;
@@ -28,22 +29,27 @@ impl LeaderlessService {
         let placement = self.placement();
         let key = Bytes::copy_from_slice(key);
         let context = RequestContext::for_client(namespace, &placement, None);
-        let ask = |store| -> Boxed<'_, _> {
-            Box::pin(self.ask(&context, store, ReplicaRequest::Siblings { key: key.clone(), ack, from }))
-        };
-        let asked = placement.preference_list(slot(&key)).into_iter().take(from.into()).map(ask).collect();
+        let own = Quorum { ack, from };
+        let former = placement.former_quorum(namespace, own).unwrap_or(own);
 
-        let mut answered = 0;
+        let request = ReplicaRequest::Siblings { key: key.clone(), ack: former.ack, from: former.from };
+        let ask = |store| -> Boxed<'_, _> { Box::pin(self.ask(&context, store, request.clone())) };
+        let replicas = placement.preference_list(slot(&key)).into_iter().take(from.max(former.from).into());
+
+        let mut answered_ranks = Vec::new();
         let mut versions = Vec::new();
-        for answer in join(asked).await {
+        for (answer, rank) in join(replicas.map(ask).collect()).await.into_iter().zip(0..) {
             if let Some(ReplicaResponse::Fetched(entries)) = answer {
-                answered += 1;
+                answered_ranks.push(rank);
                 versions.extend(entries.into_iter().map(|(_, entry)| entry));
             }
         }
 
-        if answered < ack {
-            return Err(Error::TooFew { at_most: answered.into(), wanted: ack.into() });
+        for Quorum { ack, from } in [own, former] {
+            let answered = answered_ranks.iter().filter(|rank| **rank < from).count();
+            if answered < ack.into() {
+                return Err(Error::TooFew { at_most: answered as u32, wanted: ack.into() });
+            }
         }
         Ok(Siblings::of(versions).concurrent)
     }

@@ -5,6 +5,7 @@
 //! slot's `from` replicas must respond.
 
 use super::host::Host;
+use super::preference_list::Quorum;
 use super::replica::KEYS_MAX;
 use super::request::RequestContext;
 use super::service::LeaderlessService;
@@ -105,17 +106,25 @@ impl MergedRange {
         }
     }
 
-    /// Returns the highest number of a slot's replicas that have failed to respond, or that are among `pending`.
-    fn unresponsive(&self, pending: &[StoreId]) -> usize {
+    /// Fails with `TooFew` if some slot may lack its quorum without the nodes that have failed to respond, and those that
+    /// are `pending`.
+    fn check_quorum(&self, pending: &[StoreId]) -> Result<()> {
         let is_missing =
             |store| pending.contains(&store) || self.cursors.iter().all(|cursor| cursor.store != store);
-        let (_, from) = self.copies;
-        self.context.placement.most_replicas_on(from, is_missing)
-    }
-
-    fn unresponsive_max(&self) -> usize {
+        let placement = &self.context.placement;
         let (ack, from) = self.copies;
-        from.saturating_sub(ack).into()
+        let own = Quorum { ack, from };
+
+        for Quorum { ack, from } in
+            [own].into_iter().chain(placement.former_quorum(self.key_range.namespace, own))
+        {
+            let replicas = placement.node_count().min(from.into());
+            let at_most = replicas - placement.most_replicas_on(from, is_missing);
+            if at_most < ack.into() {
+                return Err(Error::TooFew { at_most: at_most as u32, wanted: ack.into() });
+            }
+        }
+        Ok(())
     }
 
     /// Switches to the current placement. Drops the cursors of nodes that have left it, and adds one at the current
@@ -139,29 +148,19 @@ impl MergedRange {
     /// Reads the next page from each node whose buffer is empty. Fails with `TooFew` if so many nodes are unresponsive
     /// that some slot may lack its quorum.
     async fn read_ahead(&mut self) -> Result<()> {
-        // `unresponsive` returns the highest number of a slot's replicas that have failed to respond.
-        let unresponsive_before = self.unresponsive(&[]);
+        let had_unresponsive = self.cursors.len() < self.context.placement.node_count();
         self.fetch_missing().await;
 
         let has_placement_changed =
             self.service.placement().fingerprint() != self.context.placement.fingerprint();
-        let may_retry_help = unresponsive_before > 0 || has_placement_changed;
-        if self.unresponsive(&[]) > self.unresponsive_max() && may_retry_help {
+        let may_retry_help = had_unresponsive || has_placement_changed;
+        if self.check_quorum(&[]).is_err() && may_retry_help {
             // Nodes that did not answer before may do so by now.
             self.rejoin_nodes();
             self.fetch_missing().await;
         }
 
-        if self.unresponsive(&[]) <= self.unresponsive_max() {
-            return Ok(());
-        }
-
-        let (ack, from) = self.copies;
-        let unresponsive = self.unresponsive(&[]);
-        Err(Error::TooFew {
-            at_most: usize::from(from).saturating_sub(unresponsive) as u32,
-            wanted: ack.into(),
-        })
+        self.check_quorum(&[])
     }
 
     /// Fetches a page for each cursor that needs one, and drops the cursors of nodes that do not respond. Once enough
@@ -186,7 +185,7 @@ impl MergedRange {
         let stragglers_until = Instant::now() + STRAGGLERS_WAIT;
         while !asked.is_empty() {
             let pending = self.cursors.iter().filter(|cursor| cursor.needs_more()).map(|cursor| cursor.store);
-            let has_quorum = self.unresponsive(&pending.collect::<Vec<_>>()) <= self.unresponsive_max();
+            let has_quorum = self.check_quorum(&pending.collect::<Vec<_>>()).is_ok();
             let next = asked.join_next();
             let next = if has_quorum { timeout_at(stragglers_until, next).await } else { Ok(next.await) };
 

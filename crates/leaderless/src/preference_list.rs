@@ -4,8 +4,17 @@
 //! only the entries that it has to.
 
 use super::roster::{Roster, hash};
+use kvorum_catalog::replication_change::ReplicationChange;
 use kvorum_sync::StoreId;
+use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// A request's need for responses from `ack` of the first `from` nodes of a preference list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Quorum {
+    pub(crate) ack: u8,
+    pub(crate) from: u8,
+}
 
 /// The set of nodes that store available namespaces. It determines the preference list of each slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +23,8 @@ pub struct Placement {
     nodes: Vec<(StoreId, u64)>,
     roster: Roster,
     fingerprint: u64,
+    /// The unfinished changes of replication factors, by namespace. They are no part of the fingerprint.
+    pub(crate) changes: BTreeMap<u16, ReplicationChange>,
 }
 
 impl Placement {
@@ -39,7 +50,7 @@ impl Placement {
         if roster.has_zones() {
             fingerprint = xxh3_64_with_seed(&roster.encode(), fingerprint);
         }
-        Placement { nodes, roster, fingerprint }
+        Placement { nodes, roster, fingerprint, changes: BTreeMap::new() }
     }
 
     /// Returns a digest of the set of nodes. A coordinator and its replicas must agree on it. Otherwise a
@@ -47,6 +58,22 @@ impl Placement {
     /// that other nodes accept in its stead.
     pub(crate) fn fingerprint(&self) -> u64 {
         self.fingerprint
+    }
+
+    /// Returns the quorum that a request needs beside its own while the namespace's replication factor is changing,
+    /// because only the former replicas are known to have all entries. A request for another number of replicas than
+    /// the new factor needs none.
+    pub(crate) fn former_quorum(&self, namespace: u16, own: Quorum) -> Option<Quorum> {
+        let change = self.changes.get(&namespace)?;
+        let replicas = |from: u8| from.min(u8::try_from(self.node_count()).unwrap_or(u8::MAX));
+        if replicas(own.from) != replicas(change.target) {
+            return None;
+        }
+
+        let majority = replicas(change.former) / 2 + 1;
+        let is_majority = own.ack > replicas(own.from) / 2;
+        let ack = if is_majority { majority } else { majority.min(own.ack) };
+        Some(Quorum { ack, from: change.former })
     }
 
     /// Returns the names and zones, which determine the ranks.

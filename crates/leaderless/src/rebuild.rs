@@ -243,7 +243,7 @@ impl LeaderlessService {
     /// copied, among them another replica of each entry. The peer replaces its damaged store only when this replica
     /// is complete, so the two would otherwise wait for each other.
     fn can_do_without(&self, replica: &LeaderlessReplica, peer: StoreId) -> bool {
-        let has_third_replica = self.control.map().wanted(replica.namespace()) >= 3;
+        let has_third_replica = self.control.map().fewest_copies(replica.namespace()) >= 3;
         has_third_replica && replica.lacks_only(peer)
     }
 

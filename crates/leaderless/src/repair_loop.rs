@@ -4,6 +4,7 @@
 use super::anti_entropy::{RepairStep, ShardRepair};
 use super::counts;
 use super::decommission::HandedOff;
+use super::factor_changes::FollowedChanges;
 use super::rebuild::since;
 use super::repair_schedule::RepairSchedule;
 use super::replica::LeaderlessReplica;
@@ -52,6 +53,7 @@ impl LeaderlessService {
     /// placement or a replica that needs a rebuild ends the pause between rounds.
     pub async fn run_repair(self: Arc<Self>) {
         let mut round = RepairRound::default();
+        let mut changes = FollowedChanges::default();
         let mut pause = REPAIR_EVERY;
         loop {
             tokio::select! {
@@ -72,6 +74,7 @@ impl LeaderlessService {
             let placement = self.placement();
             let begun = Instant::now();
             self.move_entries(&placement, &mut round).await;
+            self.follow_factor_changes(&mut changes, &placement, round.is_checked).await;
 
             let repair_begun = Instant::now();
             if placement.has(self.me) {

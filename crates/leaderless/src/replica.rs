@@ -493,8 +493,12 @@ impl LeaderlessReplica {
                 let sequence = self.write_unless_empty(index, &batch)?.max(found.sequence);
                 return Ok((answer(found.version), sequence));
             }
-            // The entry is here already. Only a shadow (the marker of a removed copy) on an owner is still replaced.
-            Some(found) if found.version == entry.version && (!is_owner || found.tag & SHADOW == 0) => {
+            // The entry is here already. An owner still replaces a shadow (the marker of a removed copy), and an entry that
+            // had fewer copies before the replication factor was raised.
+            Some(found)
+                if found.version == entry.version
+                    && (!is_owner || !is_shadow(found.tag) && found.tag >= entry.from) =>
+            {
                 return Ok((answer(0), self.write_unless_empty(index, &batch)?.max(found.sequence)));
             }
             // There is no copy to remove, so `batch` is dropped. Any versions from a wrong clock then stay until the

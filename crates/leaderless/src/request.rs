@@ -3,6 +3,7 @@
 use super::wire::RequestHeader;
 use super::{Operation, Placement};
 use bytes::Bytes;
+use kvorum_catalog::receipts::Receipt;
 use kvorum_engine::Durability;
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ pub struct RequestContext {
     pub(super) durability: Option<Durability>,
     /// Whether to retry a replica that is being rebuilt until it answers or the deadline passes.
     pub(super) waits_for_rebuild: bool,
+    /// Counts the copies of a client's write. The write is in flight for as long as its context exists.
+    pub(super) receipt: Option<Arc<Receipt>>,
 }
 
 impl RequestContext {
@@ -39,6 +42,7 @@ impl RequestContext {
             placement: Arc::clone(placement),
             durability: None,
             waits_for_rebuild: false,
+            receipt: None,
         }
     }
 

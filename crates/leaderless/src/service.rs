@@ -4,6 +4,7 @@
 use super::completeness::Unchecked;
 use super::counts::{self, LeaderlessStats};
 use super::durable_replies::DurableReplies;
+use super::factor_progress::FactorProgress;
 use super::hints::{Hint, Hints};
 use super::host::{Host, NamespaceState};
 use super::in_flight::InFlight;
@@ -18,6 +19,7 @@ use super::wire::{decode_request, decode_response, encode_request, encode_respon
 use super::{Placement, ReplicaRequest, ReplicaResponse, ReplicaStatus};
 use bytes::Bytes;
 use hashbrown::HashMap;
+use kvorum_catalog::receipts::{NEVER_DELIVERED, Receipt, Receipts};
 use kvorum_catalog::scan_cursors::ScanCursors;
 use kvorum_catalog::system::System;
 use kvorum_catalog::tasks::blocking;
@@ -70,6 +72,7 @@ pub struct LeaderlessService {
     /// Notified when a local replica lacks entries and must be rebuilt from other nodes.
     pub(super) rebuild_needed: Notify,
     pub(super) unchecked: Mutex<Unchecked>,
+    pub(super) factor_progress: FactorProgress,
     pub(super) counts: LeaderlessStats,
     pub(super) scan_cursors: Mutex<ScanCursors>,
     /// The requests that this node is coordinating.
@@ -124,6 +127,7 @@ impl LeaderlessService {
             rebuild_state: RebuildState::open(system, host.store())?,
             rebuild_needed: Notify::new(),
             unchecked: Mutex::default(),
+            factor_progress: FactorProgress::default(),
             counts: LeaderlessStats::default(),
             scan_cursors: Mutex::default(),
             in_flight: InFlight::default(),
@@ -153,9 +157,10 @@ impl LeaderlessService {
 
         // Never go back to an older map: another thread may already have installed a newer one.
         if *known_version < map.version {
-            let placement = Placement::in_zones(
+            let mut placement = Placement::in_zones(
                 map.eligible().map(|(store, row)| (store, &*row.info.name, &*row.info.zone)),
             );
+            placement.changes = map.replication_changes().collect();
             if let (Some(row), Some(host)) = (map.nodes.get(&self.me), self.host.upgrade()) {
                 host.hybrid_clock().set_node_slot(row.slot);
             }
@@ -183,9 +188,41 @@ impl LeaderlessService {
         self.host.upgrade()
     }
 
-    pub(super) async fn store_hint(&self, hint: Hint) {
+    /// Stores a hint, and notes in the `receipt` of its write when it will have been delivered.
+    pub(super) async fn store_hint(&self, hint: Hint, receipt: Option<Arc<Receipt>>) {
+        let Hint { to, namespace, .. } = hint;
         let hints = Arc::clone(&self.hints);
-        self.count_hint(blocking(move || hints.lock().add(&hint)).await);
+        let round = blocking(move || {
+            let mut hints = hints.lock();
+            Ok(hints.add(&hint)?.map(|_| hints.round(to)))
+        });
+        let round = round.await;
+
+        if let Some(receipt) = receipt {
+            receipt.note_missed(to, round.as_ref().ok().copied().flatten().unwrap_or(NEVER_DELIVERED));
+            // A hint does not carry the durability class of its connection.
+            if !self.is_synced(namespace, None) {
+                receipt.note_unsynced();
+            }
+        }
+        self.count_hint(round);
+    }
+
+    /// Returns whether writes to a namespace are synced, given the durability class that their client has requested.
+    pub(super) fn is_synced(&self, namespace: u16, asked: Option<Durability>) -> bool {
+        self.host().is_some_and(|host| host.durability(namespace, asked) == Durability::Synced)
+    }
+
+    /// Returns the number of copies that each write of a connection has at least, or `None` if it has made none.
+    pub fn copies(&self, receipts: &Receipts) -> Option<u8> {
+        // Do not block on the lock, whose holder may be waiting for the disk.
+        let hints = self.hints.try_lock();
+        let copies =
+            receipts.copies(|store, round| hints.as_ref().is_some_and(|hints| hints.round(store) > round))?;
+        drop(hints);
+
+        // The hints for a node that was removed have not been delivered, but dropped.
+        Some(copies.min(u8::try_from(self.nodes()).unwrap_or(u8::MAX)))
     }
 
     /// Counts or logs the outcome of storing a hint.

@@ -103,8 +103,8 @@ pub use spec::blocking::BlockingCall;
 pub use spec::flags::{Categories, Flags, Group};
 pub use spec::keys::{KeyPlace, KeySpec};
 pub use spec::{
-    AnswerFn, Available, CommandSpec, DataFn, KeyAccessFn, Keyspace, Run, SessionCommand, StringWrite,
-    StringWriteFn,
+    AnswerFn, Available, CommandSpec, DataFn, Dependence, KeyAccessFn, Keyspace, Run, SessionCommand,
+    StringWrite, StringWriteFn,
 };
 pub use staged_view::StagedView;
 pub use string_view::StringView;

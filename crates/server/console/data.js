@@ -98,6 +98,20 @@ export async function read(namespace, key) {
 /** Returns the remaining time to live of a key; null if it does not expire. @param {Found} found */
 export const ttlNow = (found) => (found.ttl === null ? null : Math.max(1, found.ttl - (Date.now() - found.readAt)));
 
+/** Runs a write with the option `IFVERSION`. An available namespace may refuse that, so the version is then compared just before the write.
+ * @param {string} namespace
+ * @param {Bytes} key
+ * @param {string} version
+ * @param {Command} command
+ */
+async function ifVersion(namespace, key, version, command) {
+  const [reply] = await run(namespace, [[...command, "IFVERSION", version]], "write");
+  if (!errorOf(reply)?.endsWith("conflicts keep")) return good(reply);
+  const [, current] = await query(namespace, ["GETV", key]);
+  if (current !== version) throw new Conflict();
+  return good((await run(namespace, [command], "write"))[0]);
+}
+
 /** Writes a string if the key still has this version (0: if it does not exist). Returns the new version.
  * @param {string} namespace
  * @param {Bytes} key
@@ -107,8 +121,7 @@ export const ttlNow = (found) => (found.ttl === null ? null : Math.max(1, found.
  */
 export async function write(namespace, key, value, { version, ttl }) {
   const expiry = ttl === null ? [] : ["PX", Math.round(ttl)];
-  const [reply] = await run(namespace, [["SETV", key, wrapped(value), "IFVERSION", version, ...expiry]], "write");
-  return good(reply);
+  return ifVersion(namespace, key, version, ["SETV", key, wrapped(value), ...expiry]);
 }
 
 /** @param {Bytes} key @param {number | null} ttl milliseconds; null for no expiry @returns {Command} */
@@ -152,13 +165,11 @@ export async function remove(namespace, found) {
   if (value && isUndoable(found)) {
     const ttl = ttlNow(found);
     const whole = found.isWhole ? null : await query(namespace, ["GET", key]);
-    const [reply] = await run(namespace, [deletion], "write");
-    good(reply);
+    await ifVersion(namespace, key, version, ["DELEX", key]);
     return () => write(namespace, key, found.isWhole ? value : raw(whole), { version: "0", ttl: left(ttl) });
   }
   if (!isUndoable(found)) {
-    const [reply] = await run(namespace, [deletion], "write");
-    good(reply);
+    await ifVersion(namespace, key, version, ["DELEX", key]);
     return null;
   }
   // Dump and delete atomically, so that the dump matches the deleted value.

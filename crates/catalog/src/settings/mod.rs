@@ -9,6 +9,7 @@ use crate::eviction::Eviction;
 use crate::indexes::{FlushedIndexes, Indexes};
 use crate::link::Link;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
+use crate::replication_change::ReplicationChange;
 use crate::version::Feature;
 use crate::words::{ReadMode, durability_as_word, events_as_letters};
 use crate::zone::Zone;
@@ -25,6 +26,9 @@ pub const TOTAL_SHARDS_MAX: u32 = 24_576;
 
 /// The maximum replication factor.
 pub const REPLICATION_MAX: u8 = 7;
+
+/// The replication factor of a namespace that sets none, if the cluster has that many nodes.
+pub const REPLICATION_DEFAULT: u8 = 3;
 
 /// The default tombstone grace period of an available namespace: ten days.
 const GRACE_DEFAULT_MS: u64 = 10 * DAY_MS;
@@ -54,6 +58,9 @@ pub struct NamespaceSettings {
     pub shards: u16,
     /// The replication factor. `None` means three, or the number of nodes if there are fewer.
     pub replication: Option<u8>,
+    /// Available namespaces only: the change of `replication` whose entries are still being copied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_change: Option<ReplicationChange>,
     /// The minimum durability of an acknowledged write. `None` means the node's setting.
     #[serde(with = "durability_as_word")]
     pub durability: Option<Durability>,
@@ -137,6 +144,7 @@ impl NamespaceSettings {
             mode,
             shards: SHARDS_DEFAULT,
             replication: None,
+            replication_change: None,
             durability: None,
             history_ms: 0,
             grace_ms: GRACE_DEFAULT_MS,
@@ -309,6 +317,7 @@ impl NamespaceSettings {
             .max((!self.indexes.is_empty()).then_some(Feature::Search))
             .max((!self.flushed_indexes.is_empty()).then_some(Feature::FlushedIndexes))
             .max(self.is_copied_cache().then_some(Feature::WholeStandbys))
+            .max(self.replication_change.map(|_| Feature::StagedReplication))
     }
 }
 

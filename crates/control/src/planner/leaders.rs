@@ -63,7 +63,7 @@ impl Round<'_> {
         row: &GroupRow,
         progress: &ShardProgress,
     ) -> Option<Change> {
-        if !self.has_majority(row.members()) {
+        if !self.has_majority(row.members()) || self.awaits_first_members(row) {
             return None;
         }
 

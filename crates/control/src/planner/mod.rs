@@ -7,6 +7,7 @@ mod balance;
 mod balance_tests;
 mod config;
 mod congestion;
+mod empty_groups;
 mod full_disks;
 mod leader_chains;
 mod leaders;
@@ -165,6 +166,7 @@ impl Planner {
         // These raise the cluster version once all nodes have recorded it, and end a permission to stop that is over.
         round.changes.extend(crate::upgrade::completion(map, view));
         round.changes.extend(self.stop_permit.check(map, view));
+        round.changes.extend(crate::replication_change::completions(map, view));
 
         let decisions = round.follow_decisions();
         round.plan_regroupings(&decisions, &self.shards);
@@ -184,6 +186,7 @@ impl Planner {
                 let next = round.next_leader(*shard, row, progress);
                 next.or_else(|| round.decided_leader(*shard, row, progress))
                     .or_else(|| round.next_member(*shard, row, progress))
+                    .or_else(|| round.next_placement(*shard, row))
             };
 
             is_quiet &= change.is_none() && row.is_led();

@@ -186,7 +186,8 @@ pub(super) fn force_members(map: &Map, shard: ShardId, row: &GroupRow, target: &
     steps.extend([(leader, Members::of(target)), (leader, Members::of(target))]);
 
     // Each step gets the next epoch, starting far above any that the lost majority may have given out.
-    let highest_known = map.nodes.values().map(|node| node.info.epoch).chain([row.register.epoch()]).max();
+    let of_stores = map.nodes.values().map(|node| node.info.epoch);
+    let highest_known = of_stores.chain([row.register.epoch()]).chain(map.dropped_epoch).max();
     let first_floor = highest_known.unwrap_or_default().get() + EPOCHS_SKIPPED;
     let mut last = row.register.epoch();
     let mut changes = Vec::new();

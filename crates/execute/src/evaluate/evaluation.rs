@@ -266,7 +266,7 @@ fn evaluate<'a, S: Site>(
     effects: &mut Effects<'a>,
 ) -> Result<Reply, Stop> {
     if request.namespace.mode() == Mode::Available {
-        request.spec.check_available(request.args)?;
+        request.spec.check_available(request.args, view.local.keeps_siblings(request.namespace))?;
     }
     if request.spec.is_write() {
         view.check_hold_on_all(request.namespace)?;

@@ -35,6 +35,7 @@ use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::{Batch, Durability};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The description of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +119,11 @@ impl LocalStore {
 
         let old = namespace.settings();
         let changes = derive(namespace.id().id(), &old)?;
-        let settings = old.with(&changes)?;
+        let mut settings = old.with(&changes)?;
+        // The entries get their copies once the node is part of a cluster.
+        if namespace.has_trees() {
+            settings.stage_replication(&old, self.version())?;
+        }
         self.check_version(&settings)?;
 
         self.install(namespace.id().id(), name, &settings).map(info)
@@ -176,7 +181,7 @@ impl LocalStore {
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
 
         self.cursors.lock().describe(id, settings);
-        let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
+        let namespace = self.namespaces.add(id, name, settings, self.first_epoch.load(Relaxed))?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.reserve_last_uses();
         Ok(namespace)
@@ -193,12 +198,11 @@ impl LocalStore {
         settings: &NamespaceSettings,
     ) -> Result<&Namespace> {
         let mut batch = Batch::new();
-        self.system.put_namespace(&mut batch, before, &Row::Dropped);
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
-        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.persist_drop(before, batch)?;
 
         self.cursors.lock().describe(id, settings);
-        let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
+        let namespace = self.namespaces.add(id, name, settings, self.first_epoch.load(Relaxed))?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
         self.pubsub.invalidate_client_caches();
@@ -220,14 +224,27 @@ impl LocalStore {
     /// Persists that a namespace is dropped and then drops its trees. After a crash in between, the next
     /// start drops them. The caller must hold `changing_namespaces`, which prevents the creation of trees.
     pub fn remove(&self, id: u16) -> Result<()> {
-        let mut batch = Batch::new();
-        self.system.put_namespace(&mut batch, id, &Row::Dropped);
-        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.persist_drop(id, Batch::new())?;
 
         self.namespaces.remove(id);
         self.pubsub.forget(id);
         self.pubsub.invalidate_client_caches();
         table::drop_trees(&self.store, id)
+    }
+
+    /// Durably records that a namespace is dropped, together with `batch`. Namespaces that are created afterwards begin in
+    /// a higher epoch, so that no version which a client has read from this one stands for another value.
+    fn persist_drop(&self, id: u16, mut batch: Batch) -> Result<()> {
+        self.system.put_namespace(&mut batch, id, &Row::Dropped);
+
+        // Replicas get their epochs from the cluster map, which follows the same rule.
+        let is_replicated = self.standalone_mode.replication_mode() == ReplicationMode::Replicated;
+        let has_versions = self.namespaces.get(id).is_some_and(Namespace::has_trees);
+        let epoch = if has_versions && !is_replicated { self.system.next_epoch(&mut batch)? } else { 0 };
+
+        self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.first_epoch.fetch_max(epoch, Relaxed);
+        Ok(())
     }
 }
 

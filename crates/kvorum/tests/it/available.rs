@@ -1,5 +1,8 @@
 //! The safeguards of maintenance, in clusters of real processes whose data is in available namespaces.
 
+mod promises;
+mod replication;
+
 use crate::administration::{get, kvorum, wait_healthy};
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, wait_formed};
@@ -217,6 +220,8 @@ fn small_keys_with_fewer_copies_do_not_fill_a_namespace() {
     }
 
     kvorum(&nodes[0], "namespace set carts replication=1").expect("a change");
+    // Until the change is complete, new keys still get three copies.
+    until("the change is complete", || kvorum(&nodes[0], "cluster verify").is_ok());
     for_all_keys(&mut client, 4 * PIPELINE, &["SET", "v"], &Reply::ok());
     kvorum(&nodes[0], "namespace set carts max-size=1GiB").expect("a change");
     for node in &nodes {

@@ -1,5 +1,7 @@
 //! `kvorum namespace` against a real node, and the persistence of namespaces when the node is killed.
 
+mod beginnings;
+
 use crate::process::{Node, Reply, run};
 use std::process::Command;
 

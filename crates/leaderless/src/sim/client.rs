@@ -125,7 +125,7 @@ impl World {
         let (map, boot) = (self.nodes[at].map, self.nodes[at].boot);
         let placement = &self.maps[map].placement;
         let (coordinator, steps) =
-            Coordinator::begin(key.clone(), slot(&key), operation.clone(), ack, placement);
+            Coordinator::begin(key.clone(), slot(&key), operation.clone(), ack, None, placement);
         self.begun += 1;
         let (node, timed_out) = (at, false);
         let client = Client { node, boot, coordinator, key, operation, ack, map, timed_out, write, least };
@@ -200,7 +200,7 @@ impl World {
         let placement = &self.maps[known].placement;
         let (key, operation) = (client.key.clone(), client.operation.clone());
         let (coordinator, steps) =
-            Coordinator::begin(key.clone(), slot(&key), operation, client.ack, placement);
+            Coordinator::begin(key.clone(), slot(&key), operation, client.ack, None, placement);
         (client.coordinator, client.map) = (coordinator, known);
         self.clients.insert(number, client);
         self.execute(number, steps);

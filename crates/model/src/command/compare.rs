@@ -8,7 +8,7 @@ use crate::number;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
-use crate::spec::{Available, CommandSpec, DataFn, Run};
+use crate::spec::{Available, CommandSpec, DataFn, Dependence, Run};
 use crate::value_type::ValueType;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -41,7 +41,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(&["RW", "delete", "variable_flags"])
         .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(&[KEY, CONDITION])
-        .available(Available::If(is_blind_delete))
+        .available(Available::If(dependence_of_delex))
         .costs("O(1), or with IFDEQ and IFDNE O(N) where N is the length of the value.")
         .differs(
             "Adds `IFVERSION version`, which deletes a key of any type only if it has this version and \
@@ -110,9 +110,12 @@ fn digest<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     Ok(found.map_or(Reply::Nil, |record| Reply::bulk(digest_of(&record.value))))
 }
 
-/// Whether a `DELEX` does not compare the value, so that an available (leaderless) namespace can execute it.
-fn is_blind_delete(args: Args<'_>) -> bool {
-    Comparison::named(args.at(2)).is_none()
+fn dependence_of_delex(args: Args<'_>) -> Dependence {
+    match args.at(2) {
+        option if option.eq_ignore_ascii_case(b"IFVERSION") => Dependence::Version,
+        option if Comparison::named(option).is_some() => Dependence::Contents,
+        _ => Dependence::Nothing,
+    }
 }
 
 /// Implements `DELEX`: deletes a key if it meets the optional condition on its version, value or digest, and replies

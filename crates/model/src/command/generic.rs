@@ -70,7 +70,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         )
         .docs(
             "3.0.0",
-            "Waits until a number of replicas have the connection's writes to strong namespaces since its last `RESET`, or the timeout expires. It does \
+            "Waits until a number of replicas have the connection's writes since its last `RESET`, or the timeout expires. It does \
              not wait without such writes, in `MULTI` or a script, or on a node without a peer port.",
         ),
     waiting("waitaof", 4, SessionCommand::WaitAof)
@@ -79,10 +79,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::integer("numreplicas"),
             Argument::integer("timeout"),
         ])
-        .differs("The local count refers to the group's leader, or to the standalone node. In a cluster, it ignores writes to available namespaces.")
+        .differs("The local count refers to the group's leader, or to the standalone node. In a cluster, it is refused after writes to an available namespace that were not synced.")
         .docs(
             "7.2.0",
-            "Waits until the connection's writes to strong namespaces since its last `RESET` survive a power loss, locally and on a number of replicas, \
+            "Waits until the connection's writes since its last `RESET` survive a power loss, locally and on a number of replicas, \
              or the timeout expires. It does not wait in `MULTI` or a script, and it waits for replicas only if there are such \
              writes and the node has a peer port.",
         ),

@@ -6,6 +6,7 @@ use crate::args::Args;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::number;
+use crate::spec::Dependence;
 use crate::view::Record;
 
 /// The condition of a write.
@@ -95,11 +96,14 @@ impl<'r> SetOptions<'r> {
         Ok(())
     }
 
-    /// Returns whether the write needs nothing of the key's previous state except, for `IFVERSION`, its
-    /// version.
-    pub(super) fn is_blind(&self) -> bool {
-        let ignores_value = matches!(self.condition, Condition::Always | Condition::IfVersion(_));
-        ignores_value && !self.get && !matches!(self.expiration, Expiration::Keep)
+    /// Returns what the write needs of the key's previous state.
+    pub(super) fn dependence(&self) -> Dependence {
+        match self.condition {
+            _ if self.get || matches!(self.expiration, Expiration::Keep) => Dependence::Contents,
+            Condition::Always => Dependence::Nothing,
+            Condition::IfVersion(_) => Dependence::Version,
+            _ => Dependence::Contents,
+        }
     }
 
     /// Returns the expiry of an unconditional write that does not read the old value: `Some(None)` for no

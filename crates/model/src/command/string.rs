@@ -11,7 +11,7 @@ use crate::event::{EXPIRED, EXPIRY_SET, Event, EventClasses, KeyChange, string_s
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
-use crate::spec::{Available, CommandSpec, DataFn, Run, StringWrite};
+use crate::spec::{Available, CommandSpec, DataFn, Dependence, Run, StringWrite};
 use crate::view::Record;
 
 const READ: Flags = Flags::READONLY.with(Flags::FAST);
@@ -73,12 +73,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(&["RW", "access", "update", "variable_flags"])
         .flags(WRITE)
         .arguments(SET_ARGUMENTS)
-        .available(Available::If(is_blind_set))
+        .available(Available::If(dependence_of_set))
         .writes_string(set_as_plain_write)
         .differs(
             "Adds `IFVERSION version`, which writes only if the key has this version (0 means that it does not exist) and \
-             otherwise returns `CONFLICT <current version>`. It cannot be combined with another condition. In an available \
-             namespace of a cluster, concurrent conditional writes may both succeed.",
+             otherwise returns `CONFLICT <current version>`. It cannot be combined with another condition.",
         )
         .events(set_events)
         .key_access(set_access)
@@ -92,7 +91,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .key(&["RW", "access", "update", "variable_flags"])
         .flags(WRITE)
         .arguments(SET_ARGUMENTS)
-        .available(Available::If(is_blind_set))
+        .available(Available::If(dependence_of_set))
         .events(set_events)
         .key_access(set_access)
         .reports_version()
@@ -146,12 +145,9 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("6.2.0", "Returns the value of a key and optionally changes its time to live."),
 ];
 
-/// Returns whether a `SET` neither reads nor preserves any of the key's previous state, so that an available
-/// (leaderless) namespace can execute it. `IFVERSION` is allowed, because such a namespace also detects stale
-/// versions.
-fn is_blind_set(args: Args<'_>) -> bool {
+fn dependence_of_set(args: Args<'_>) -> Dependence {
     // Let malformed options pass: the command itself reports the error.
-    SetOptions::parse(args).map_or(true, |options| options.is_blind())
+    SetOptions::parse(args).map_or(Dependence::Nothing, |options| options.dependence())
 }
 
 fn value_or_nil(found: Option<Record>) -> Reply {

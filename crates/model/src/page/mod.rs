@@ -102,8 +102,8 @@ fn append_row(page: &mut String, spec: &CommandSpec) {
         _ if needs_strong_feature => "no",
         Available::Yes => "yes",
         Available::No => "no",
-        Available::If(_) if spec.name == "delex" => "without `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`",
-        Available::If(_) => "without `NX`, `XX`, `GET`, `KEEPTTL`, `IFEQ`, `IFNE`, `IFDEQ`, `IFDNE`",
+        Available::If(_) if spec.name == "delex" => "without a condition; `IFVERSION` with `conflicts keep`",
+        Available::If(_) => "without `GET`, `KEEPTTL` or a condition; `IFVERSION` with `conflicts keep`",
     };
     line(page, format_args!("| `{syntax}` | {} | {available} |", spec.summary));
 }

@@ -78,8 +78,37 @@ pub enum Available {
     /// The command is refused in an available (leaderless) namespace.
     No,
     /// The command is allowed in an available (leaderless) namespace only with some options. The function
-    /// returns whether the given arguments are allowed.
-    If(fn(Args<'_>) -> bool),
+    /// returns what the write depends on with the given arguments.
+    If(fn(Args<'_>) -> Dependence),
+}
+
+/// The part of a key's previous state that a write depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dependence {
+    /// The write is blind.
+    Nothing,
+    /// The write has a condition on the version.
+    Version,
+    /// The write needs the value, the expiry or the existence of the key.
+    Contents,
+}
+
+impl Dependence {
+    /// Checks that an available (leaderless) namespace can honour such a write. Its replicas agree on no order, so two
+    /// writes can pass the same condition. That loses nothing only if the namespace keeps the loser as a sibling.
+    ///
+    /// # Errors
+    /// `ERR needs a strong namespace`.
+    pub fn check_available(self, keeps_siblings: bool) -> Result<(), ErrorReply> {
+        match self {
+            Dependence::Nothing => Ok(()),
+            Dependence::Version if keeps_siblings => Ok(()),
+            Dependence::Version => {
+                Err(ErrorReply::new("ERR needs a strong namespace, or one with the setting conflicts keep"))
+            }
+            Dependence::Contents => Err(ErrorReply::needs_strong()),
+        }
+    }
 }
 
 /// One command (or subcommand) of the table.
@@ -461,13 +490,12 @@ impl CommandSpec {
     }
 
     /// Returns `ERR needs a strong namespace` unless the command can run with these arguments in an available
-    /// (leaderless) namespace.
-    pub fn check_available(&self, args: Args<'_>) -> Result<(), ErrorReply> {
-        let fits = match self.available {
-            Available::Yes => true,
-            Available::No => false,
-            Available::If(fits) => fits(args),
-        };
-        if fits { Ok(()) } else { Err(ErrorReply::needs_strong()) }
+    /// (leaderless) namespace. `keeps_siblings` says whether that has the setting `conflicts keep`.
+    pub fn check_available(&self, args: Args<'_>, keeps_siblings: bool) -> Result<(), ErrorReply> {
+        match self.available {
+            Available::Yes => Ok(()),
+            Available::No => Err(ErrorReply::needs_strong()),
+            Available::If(dependence) => dependence(args).check_available(keeps_siblings),
+        }
     }
 }

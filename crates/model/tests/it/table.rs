@@ -178,20 +178,27 @@ fn keys_are_found_in_every_form() {
 
 #[test]
 fn available_namespaces_reject_commands_that_need_ordered_writes() {
-    let fits = |line: &str| {
+    let check = |line: &str, keeps_siblings| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let args = Args::new(&words);
-        resolve(args).unwrap().check_available(args).map_err(|error| error.text().to_owned())
+        resolve(args).unwrap().check_available(args, keeps_siblings).map_err(|error| error.text().to_owned())
     };
+    let fits = |line: &str| check(line, false);
+
+    for line in ["SET k v ifversion 0", "SETV k v IFVERSION 5 PXAT 99", "DELEX k IFVERSION 5"] {
+        assert!(fits(line).is_err_and(|text| text.ends_with("conflicts keep")), "{line}");
+        assert_eq!(check(line, true), Ok(()), "{line}");
+    }
+    assert!(check("SET k v IFVERSION 5 KEEPTTL", true).is_err());
+
     for line in [
         "GET k",
         "GETV k",
         "SET k v",
         "SET k v EX 10",
-        "SETV k v IFVERSION 5 PXAT 99",
+        "SETV k v PXAT 99",
         "SETEX k 10 v",
         "DEL k",
-        "DELEX k IFVERSION 5",
         "DELEX k",
         "PFCOUNT a b",
         "BITFIELD_RO k GET u8 0",

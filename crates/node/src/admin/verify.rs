@@ -389,6 +389,12 @@ impl Verifier<'_> {
         let stores: Vec<StoreId> = placement.stores().collect();
         let context = RequestContext::internal(shard.namespace, &placement);
 
+        // Entries that have not got their copies yet are shared by no two nodes, so they would never differ.
+        if self.cluster.control.map().replication_changes().any(|(id, _)| id == shard.namespace) {
+            let detail = "its entries are still being copied for the new replication factor".to_owned();
+            return self.verified(shard, &stores, None, detail);
+        }
+
         let mut mismatches = BTreeSet::new();
         let (unreachable, reachable) = self.split_by_reach(&stores);
         let now_ms = self.node.now_ms();

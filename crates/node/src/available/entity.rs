@@ -168,6 +168,7 @@ impl Entity {
             return Err(Error::Standby("This cluster is not the primary.".to_owned()));
         }
 
+        let _running = service.map(|service| service.begin_commands());
         let service_and_quorum = match service {
             Some(service) => Some((service, copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?)),
             None => {

@@ -2,6 +2,7 @@
 
 use crate::repair::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
+use kvorum_catalog::replication_change::ReplicationChange;
 use kvorum_catalog::{NamespaceId, Result, ShardId};
 use kvorum_engine::{Durability, Store, Tree};
 use kvorum_execute::LocalStore;
@@ -46,6 +47,10 @@ impl Host for LocalHost {
 
     fn grace_ms(&self, namespace: u16) -> Option<u64> {
         Some(self.0.namespaces.get(namespace)?.settings().grace_ms)
+    }
+
+    fn replication_change(&self, namespace: u16) -> Option<ReplicationChange> {
+        self.0.namespaces.get(namespace)?.settings().replication_change
     }
 
     fn durability(&self, namespace: u16, asked: Option<Durability>) -> Durability {

@@ -4,6 +4,7 @@
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::receipts::Receipts;
 use kvorum_catalog::tasks::{Boxed, blocking, join};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::Durability;
@@ -34,6 +35,7 @@ pub(crate) struct QuorumRequest<'n> {
     /// The replica count (`from`) that is stored with written entries.
     stored_from: u8,
     durability: Option<Durability>,
+    receipts: &'n Arc<Receipts>,
 }
 
 /// Executes data commands, each in the available namespace that it names. Returns one reply per request, but
@@ -42,15 +44,17 @@ pub(crate) async fn serve(
     node: &Node,
     service: &Arc<LeaderlessService>,
     consistency: &Consistency,
+    receipts: &Arc<Receipts>,
     requests: &[Request<'_>],
 ) -> Vec<Reply> {
+    let _running = service.begin_commands();
     let mut replies = Vec::with_capacity(requests.len());
     let mut reply_size = ReplySizeCounter::default();
 
     while let Some(first) = requests.get(replies.len())
         && !reply_size.is_enough(&replies)
     {
-        let quorum = match QuorumRequest::of(node, service, consistency, first.namespace) {
+        let quorum = match QuorumRequest::of(node, service, consistency, receipts, first.namespace) {
             Ok(quorum) => quorum,
             Err(error) => {
                 replies.push(error.reply());
@@ -88,6 +92,7 @@ impl<'n> QuorumRequest<'n> {
         node: &'n Node,
         service: &'n Arc<LeaderlessService>,
         consistency: &Consistency,
+        receipts: &'n Arc<Receipts>,
         namespace: NamespaceId,
     ) -> Result<QuorumRequest<'n>> {
         let quorum = Quorum { ack: consistency.ack, from: consistency.from };
@@ -101,6 +106,7 @@ impl<'n> QuorumRequest<'n> {
             from,
             stored_from,
             durability: consistency.durability,
+            receipts,
         })
     }
 
@@ -114,10 +120,7 @@ impl<'n> QuorumRequest<'n> {
                 inner.accesses.note(inner.time.now(), (request.namespace, request.spec, request.args), || 0);
                 self.conflicts(request.args.at(1)).await
             }
-            Run::Data(run) => match request.spec.check_available(request.args) {
-                Ok(()) => self.execute(run, request).await,
-                Err(error) => Err(error),
-            },
+            Run::Data(run) => self.execute(run, request).await,
             Run::Answer(answer) => answer(request.args),
             _ => {
                 let name = request.spec.name;
@@ -133,6 +136,8 @@ impl<'n> QuorumRequest<'n> {
     /// Executes a command. An error after a write was sent becomes `UNKNOWN`: it must not claim that nothing
     /// was written, because clients retry such commands automatically.
     async fn execute(self, run: DataFn, request: &Request<'_>) -> Result<Reply, ErrorReply> {
+        request.spec.check_available(request.args, self.node.inner.keeps_siblings(self.namespace))?;
+
         let mut has_written = false;
         let done = self.try_execute(run, request, &mut has_written).await;
         // A conflict is a definite outcome: the write lost against a newer version.
@@ -186,8 +191,7 @@ impl<'n> QuorumRequest<'n> {
         bases: &mut HashMap<Bytes, u64>,
     ) -> Result<(Reply, Vec<(Bytes, Entry)>), ErrorReply> {
         let mut known = HashMap::new();
-        let namespace_entry = self.node.inner.namespaces.get(self.namespace.id());
-        let keeps_siblings = namespace_entry.is_some_and(|namespace_entry| namespace_entry.keeps_siblings());
+        let keeps_siblings = self.node.inner.keeps_siblings(self.namespace);
 
         // Even a write that does not read its keys needs their current versions, as its bases.
         if keeps_siblings && request.spec.is_write() {
@@ -355,7 +359,7 @@ impl<'n> QuorumRequest<'n> {
     async fn coordinate(self, key: Bytes, operation: Operation) -> Result<Outcome> {
         let namespace = self.namespace.id();
         let request = ClientRequest { namespace, key, operation, ack: self.ack, durability: self.durability };
-        self.service.coordinate(request).await
+        self.service.coordinate_for(request, self.receipts).await
     }
 }
 

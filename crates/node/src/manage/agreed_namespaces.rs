@@ -118,9 +118,12 @@ impl Namespaces {
         let change = |id, old: &NamespaceSettings| {
             check_not_replaced(name, id, expected_id)?;
             // Validate locally first, so that errors have the node's texts rather than the control plane's.
+            let version = control.map().cluster_version();
+            let mut new = old.with(&changes)?;
+            new.stage_replication(old, version)?;
             // The control plane checks the version that each change needs, but not that of their combination.
-            if let Some(feature) = old.with(&changes)?.feature() {
-                feature.check(control.map().cluster_version())?;
+            if let Some(feature) = new.feature() {
+                feature.check(version)?;
             }
             Ok(Change::SetNamespace { id, changes: changes.clone() })
         };

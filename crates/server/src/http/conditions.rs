@@ -140,6 +140,18 @@ fn list(line: &[u8]) -> Option<Vec<Tag>> {
     (!tags.is_empty()).then_some(tags)
 }
 
+/// Refuses a write that has a condition, on a route that would not check it.
+pub(super) fn refuse_conditions(headers: &HeaderMap) -> Result<(), ShortResponse> {
+    let Some(name) = [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| headers.contains_key(name)) else {
+        return Ok(());
+    };
+
+    let text = format!(
+        "this route cannot honour {name}, so nothing was changed: conditional writes use /v1/ns/{{namespace}}/keys/{{key}}"
+    );
+    Err(ShortResponse::text(StatusCode::BAD_REQUEST, text))
+}
+
 /// Returns a 412 response with the current version of the key.
 pub(super) fn conflict(version: &str) -> ShortResponse {
     let body = json!({ "error": "the key does not have the expected version", "version": version });

@@ -225,7 +225,7 @@ fn versions_are_used_as_etags() {
 #[test]
 fn an_available_namespace_has_etags_too() {
     let api = Api::new();
-    assert_eq!(api.json("PUT /v1/ns/free", &json!({"mode": "available"})).status, 201);
+    assert_eq!(api.json("PUT /v1/ns/free", &json!({"mode": "available", "conflicts": "keep"})).status, 201);
     let put = api.ask("PUT /v1/ns/free/keys/a?ack=1&from=1", "Kvorum-TTL-Ms: 100000\r\n", b"1");
     let tag = format!("If-Match: {}\r\n", put.header("etag").unwrap());
     let got = api.ask("GET /v1/ns/free/keys/a", "", b"");

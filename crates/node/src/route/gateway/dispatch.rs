@@ -313,7 +313,9 @@ impl Node {
         };
 
         let begun = now();
-        let replies = available::serve(self, &cluster.available, &session.consistency, requests).await;
+        let receipts = session.written.receipts.get_or_insert_default();
+        let replies =
+            available::serve(self, &cluster.available, &session.consistency, receipts, requests).await;
         session.waits.forwarded(begun);
         replies
     }

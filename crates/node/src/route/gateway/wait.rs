@@ -7,6 +7,7 @@ use crate::node::Node;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
+use kvorum_catalog::receipts::Receipts;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_engine::Durability;
 use kvorum_execute::Session;
@@ -17,13 +18,14 @@ use std::time::Duration;
 /// The pause before retrying an unsuccessful query, in milliseconds.
 const PAUSE_MS: u64 = 50;
 
-/// The replicas that have synced everything that a connection has written to strong namespaces and
-/// knows the outcome of.
+/// The replicas that have everything that a connection has written and knows the outcome of. In strong namespaces, only
+/// those count that have synced it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Held {
     /// Whether the groups' leaders, or the standalone node, have the writes.
     pub local: bool,
-    /// The minimum number of other replicas per group that have the writes.
+    /// The minimum number of other replicas per group that have the writes. In an available namespace, which has no
+    /// leader, it is one less than the number of copies.
     pub replicas: u64,
 }
 
@@ -43,15 +45,23 @@ impl Node {
 
             let deadline = within
                 .map(|within| millis().saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)));
-            let has_standalone_writes = session.written.sequence > 0;
-            if has_standalone_writes
-                && let Some(held) =
-                    self.held_until_replicated(cluster, session, wanted, within, deadline).await
-            {
-                return held;
+            let mut held = None;
+            if session.written.sequence > 0 {
+                held = self.held_until_replicated(cluster, session, wanted, within, deadline).await;
             }
+            let mut held = match held {
+                Some(held) => held,
+                None => self.held_by_all(cluster, session, wanted, deadline).await,
+            };
 
-            self.held_by_all(cluster, session, wanted, deadline).await
+            if let Some(receipts) = &session.written.receipts
+                && let Some(others) = other_copies(cluster, receipts, wanted.replicas, deadline).await
+            {
+                let has_strong_writes = session.written.sequence > 0 || !session.written.shards.is_empty();
+                held.replicas = if has_strong_writes { held.replicas.min(others) } else { others };
+                held.local &= !receipts.has_unsynced();
+            }
+            held
         })
     }
 
@@ -149,6 +159,27 @@ impl Node {
             others: least.others.min(held.others),
         });
         Held { local: least.leader, replicas: least.others as u64 }
+    }
+}
+
+/// Waits until the writes to available namespaces have `wanted` copies beside their first, or until the deadline, and
+/// returns how many they have. Returns `None` if there were no such writes.
+async fn other_copies(
+    cluster: &Cluster,
+    receipts: &Receipts,
+    wanted: u64,
+    deadline_ms: Option<u64>,
+) -> Option<u64> {
+    loop {
+        let others = u64::from(cluster.available.copies(receipts)?.saturating_sub(1));
+        let left_ms = deadline_ms.map_or(PAUSE_MS, |deadline| deadline.saturating_sub(millis()));
+        if others >= wanted || left_ms == 0 {
+            return Some(others);
+        }
+
+        // The delivery of hints is not announced, so the count is also polled.
+        let pause = Duration::from_millis(left_ms.min(PAUSE_MS));
+        let _ = tokio::time::timeout(pause, receipts.settled.notified()).await;
     }
 }
 

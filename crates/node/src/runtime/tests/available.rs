@@ -145,6 +145,7 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
         wait_until_connected(&world, 3).await;
         let mut settings = NamespaceSettings::new(Mode::Available);
         settings.shards = 4;
+        settings.conflicts = Conflicts::Keep;
         let made = world.node(0).namespaces().create("sessions", settings).await.unwrap();
         let asked = |ack, from| Consistency { ack: Some(ack), from: Some(from), ..Consistency::default() };
         for namespace in [NamespaceId::ENTITY, made.id] {
@@ -166,7 +167,9 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
             let stale = format!("SET c 2 IFVERSION {}", version.parse::<u64>().unwrap() - 1);
             let fresh = format!("SET c 2 IFVERSION {version}");
             let conflict = format!("CONFLICT {version}");
-            assert_eq!(execute(on(2), namespace, asked(2, 3), &[&stale, &fresh]).await, [&conflict, "OK"]);
+            let refusal = "ERR needs a strong namespace, or one with the setting conflicts keep";
+            let expected = if namespace == made.id { [&conflict, "OK"] } else { [refusal; 2] };
+            assert_eq!(execute(on(2), namespace, asked(2, 3), &[&stale, &fresh]).await, expected);
             for refused in ["INCR n", "APPEND a b", "SET a 1 NX", "SET a 1 GET"] {
                 let replies = execute(on(0), namespace, asked(2, 3), &[refused]).await;
                 assert_eq!(replies, ["ERR needs a strong namespace"], "{refused}");

@@ -83,11 +83,6 @@ fn without_siblings_a_losing_write_is_counted_as_superseded() {
     run(async {
         let (world, namespace) = world(Conflicts::Newest).await;
         let node = world.node(0);
-        let succeed = both_succeed(&world, namespace);
-        let (key, values) = within("two succeed at the same time", node, succeed).await;
-        assert!(values.contains(&one(node, namespace, ALL, &format!("GET {key}")).await));
-        let kept = one(node, namespace, ALL, &format!("CONFLICTS {key}")).await;
-        assert_eq!(kept, "Array([])", "the sibling is gone");
         // A coordinator that finds the winner already stored counts its own write as superseded.
         let before = superseded(node);
         let entry = |value: &'static str| Entry {
@@ -112,6 +107,8 @@ fn without_siblings_a_losing_write_is_counted_as_superseded() {
             assert!(matches!(outcome, Outcome::Written { .. }));
         }
         assert_eq!(superseded(node), before + 1);
+        assert_eq!(one(node, namespace, ALL, "GET k").await, "winner");
+        assert_eq!(one(node, namespace, ALL, "CONFLICTS k").await, "Array([])", "the sibling is gone");
     });
 }
 

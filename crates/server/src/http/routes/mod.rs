@@ -177,6 +177,12 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortRespons
         refuse_request_id(&head.headers, "nothing was changed")?;
     }
 
+    let checks_conditions =
+        matches!((route.to, &head.method), (Handler::Key, _) | (Handler::Namespace, &Method::PUT));
+    if !checks_conditions && head.method != Method::GET {
+        super::conditions::refuse_conditions(&head.headers)?;
+    }
+
     let namespace = namespace_name.and_then(|name| node.namespace(name));
     let mut facts = caller.client.facts.lock();
     facts.user = caller.rights.identity().clone();

@@ -2,12 +2,14 @@
 
 use crate::http::answer::ShortResponse;
 use crate::http::conditions::{Conditions, WriteCondition, conflict};
-use crate::http::execute::{Job, error_response, error_response_for_key, get_committed, run_one, version_in};
+use crate::http::execute::{
+    Job, error_response, error_response_for_key, get_committed, refusal, run_one, version_in,
+};
 use crate::http::once::claim;
 use crate::shared::Shared;
 use hyper::StatusCode;
-use kvorum_model::{Code, Reply, parse_u64};
-use kvorum_node::{Consistency, NamespaceId};
+use kvorum_model::{Code, Dependence, Reply, parse_u64};
+use kvorum_node::{Conflicts, Consistency, Mode, NamespaceId};
 
 /// The maximum number of attempts to read a key's version and write conditionally on it, while other clients
 /// write the key.
@@ -43,6 +45,9 @@ impl Write<'_> {
         conditions: &Conditions,
     ) -> Result<Reply, ShortResponse> {
         let write_condition = conditions.write_condition();
+        if write_condition != WriteCondition::Nothing {
+            self.check_takes_conditions()?;
+        }
         if write_condition != WriteCondition::Compared {
             return self.change(change, write_condition).await?.map_err(|version| conflict(&version));
         }
@@ -75,6 +80,18 @@ impl Write<'_> {
             StatusCode::SERVICE_UNAVAILABLE,
             "the key is being modified concurrently: try again",
         ))
+    }
+
+    /// Refuses conditions in a namespace that cannot honour them. The commands would not always do that, because some
+    /// conditions are checked by a read, or by the reply to a plain `DEL`.
+    fn check_takes_conditions(&self) -> Result<(), ShortResponse> {
+        if self.namespace.mode() == Mode::Strong {
+            return Ok(());
+        }
+
+        let info = self.shared.node.namespaces().by_id(self.namespace);
+        let keeps_siblings = info.is_some_and(|info| info.settings.conflicts == Conflicts::Keep);
+        Dependence::Version.check_available(keeps_siblings).map_err(refusal)
     }
 
     /// Applies the change with a single command that also checks `write_condition`. The inner result is the reply, or

@@ -85,6 +85,12 @@ impl Session {
             Err(error) => return Reply::Error(error),
         };
 
+        if command == SessionCommand::WaitAof && self.node.written.has_unsynced_copies() {
+            return Reply::Error(ErrorReply::new(
+                "ERR WAITAOF cannot sync earlier writes to an available namespace: give it the setting durability synced",
+            ));
+        }
+
         let node = &self.shared.node;
         // `held` says who has the writes: the leader or standalone node, and how many other replicas.
         let is_endless = wanted.within.is_none();

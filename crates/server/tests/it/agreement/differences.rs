@@ -9,7 +9,8 @@ use kvorum_model::{Flags, Group};
 /// Returns whether a path accepts a call.
 pub(super) fn is_accepted(path: Path, case: &Case) -> bool {
     let spec = case.spec;
-    let is_available = case.with_args(|args| spec.check_available(args)).is_ok()
+    let keeps_siblings = false;
+    let is_available = case.with_args(|args| spec.check_available(args, keeps_siblings)).is_ok()
         && case.fixtures.iter().all(|fixture| fixture.group.is_none_or(|group| group == Group::String));
     let mut groups = case.fixtures.iter().filter_map(|fixture| fixture.group).chain([spec.group]);
     let has_documents = groups.any(|group| matches!(group, Group::Json | Group::Bloom));
