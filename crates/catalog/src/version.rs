@@ -89,8 +89,6 @@ pub enum Feature {
     PlacementOnLiveNodes,
     /// The records with which a cluster keeps one set of users.
     OneSetOfUsers,
-    /// The record that a cluster has been founded.
-    RecordedFounding,
     /// New replicas for a group that has never had a leader.
     RepeatedPlacement,
     /// Versions that keep rising when a namespace is dropped and created again.
@@ -143,7 +141,6 @@ impl Feature {
             Feature::LiveDigests => (6, "comparing replicas without their tombstones"),
             Feature::PlacementOnLiveNodes => (6, "placing a new namespace on live nodes"),
             Feature::OneSetOfUsers => (7, "one set of users"),
-            Feature::RecordedFounding => (7, "recording the founding of a cluster"),
             Feature::RepeatedPlacement => (7, "placing a replica group again"),
             Feature::RisingEpochs => (7, "keeping versions rising in a recreated namespace"),
             Feature::StagedReplication => (7, "changing the replication of an available namespace"),

@@ -19,7 +19,7 @@ use kvorum_sync::StoreId;
 /// | 4 | 0.3.0 | cluster versions; replica groups |
 /// | 5 | 0.4.0 | reports about available namespaces; claims on founders; zones in the map |
 /// | 6 | 0.5.0 | errors with their origin and outcome; owners of function libraries |
-/// | 7 | 0.6.0 | the features of cluster version 7 |
+/// | 7 | 0.6.0 | staged changes of replication; new replicas for empty groups |
 ///
 /// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can
 /// run.

@@ -48,7 +48,7 @@ impl Setup {
 
     /// Returns the cluster version at which an upgrade begins: that of one of the last two releases.
     pub(crate) fn version_before_upgrade(&self) -> u8 {
-        if self.seed.is_multiple_of(2) { 5 } else { 4 }
+        if self.seed.is_multiple_of(2) { 6 } else { 5 }
     }
 }
 

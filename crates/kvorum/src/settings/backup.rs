@@ -352,7 +352,7 @@ pub(super) const RESTORE_DAMAGED: Setting = Setting {
     value: "refuse|omit|salvage",
     default: "refuse",
     help: "What a restore does if data files of the requested shards are damaged or missing: it fails, omits the affected replicas of shards, or takes\n\
-           what is readable in them, including outdated values.",
+           what is readable in them, including outdated values. The last two also accept a partial backup, and the checkpoint of one node of a cluster.",
     set: |settings, text| {
         let choice = ON_DAMAGE.into_iter().find(|(word, _)| *word == text);
         let (_, on_damage) = choice.ok_or("refuse, omit or salvage")?;

@@ -60,7 +60,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "user",
         "",
-        "A user with its rules. A password with a space must be given as its hash. Changes by `ACL` commands are kept in the store, and `CONFIG REWRITE` writes them to the file.",
+        "A user with its rules. A password with a space must be given as its hash. `CONFIG REWRITE` writes the changes of `ACL` commands to the file.",
     ),
     Row {
         note: "As in Redis, but a value above 1,000,000 is an error.",

@@ -204,8 +204,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "requirepass",
         value: "SECRET",
         default: "",
-        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). An ACL command or `users_file` can override it until\n\
-               this setting is changed. Other users of the machine can see command-line flags, so prefer `requirepass_file`, the settings file or the environment.",
+        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). A new value applies to the whole cluster.\n\
+               Other users of the machine can see command-line flags, so prefer `requirepass_file`, the settings file or the environment.",
         set: |settings, text| {
             settings.requirepass = (!text.is_empty()).then(|| text.to_owned());
             Ok(())
@@ -226,8 +226,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "users_file",
         value: "FILE",
         default: "",
-        help: "ACL file with users and their permissions, in the Redis format. A start and SIGHUP apply the changes in the file, and ACL LOAD\n\
-               applies all of it. ACL SAVE writes it.",
+        help: "ACL file with users and their permissions, in the Redis format. A start and SIGHUP apply it if it has changed, and ACL LOAD\n\
+               replaces all users with it. ACL SAVE writes it.",
         set: |settings, text| optional(text, path).map(|path| settings.users_file = path),
         get: |settings| shown(settings.users_file.as_ref()),
         quoted: true,
@@ -236,8 +236,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "reset_default_user",
         value: "yes|no",
         default: "no",
-        help: "Restore all permissions of the user `default` at this start, and set its password to `requirepass`. A line for `default` in\n\
-               `users_file` can override this. For administrators who are locked out.",
+        help: "Restore all permissions of the user `default` at this start, and set its password to `requirepass`. In a cluster, it needs\n\
+               that setting. For administrators who are locked out.",
         set: |settings, text| yes_no(text).map(|flag| settings.reset_default_user = flag),
         get: |settings| show_yes_no(settings.reset_default_user),
         quoted: true,

@@ -30,9 +30,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("acl", -2, Group::Se
     .subcommands(ACL)
     .costs("Depends on subcommand.")
     .differs(
-        "All nodes of a cluster share the same users, but `default` has each node's `requirepass` until that user is \
-         [stored](../operations/security.md#the-default-user). Subcommands that change users are not allowed inside `MULTI`. The \
-         rule `db=0,users` restricts a user to these namespaces and those of earlier `db=` rules, and `alldbs` removes the \
+        "All nodes of a cluster share the same users. Subcommands that change users are not allowed inside `MULTI`. The \
+         rule `db=0,users` restricts a user to these namespaces, and `alldbs` removes the \
          restriction. `SCAN` and `KEYS` list only keys that the user may access; `FLUSHDB`, `FLUSHALL` and `RANDOMKEY` require \
          access to all keys.",
     )

@@ -50,13 +50,13 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .differs(
             "Keeps all acknowledged writes, even with `NOSAVE`, unless the store is \
-             [temporary](redis-server.md). `SHUTDOWN SAVE` replaces `dump.rdb` first, if the node keeps \
-             that file.",
+             [temporary](redis-server.md). It first writes the files of Redis, if the node \
+             [keeps them](redis-server.md#snapshots).",
         )
         .docs(
             "1.0.0",
-            "Stops this node. If SAVE fails, the node keeps running, even with FORCE. ABORT only returns an error, because a \
-             shutdown cannot be cancelled.",
+            "Stops this node. If a snapshot fails, the node keeps running, unless FORCE or NOSAVE is given. ABORT only \
+             returns an error, because a shutdown cannot be cancelled.",
         ),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)
@@ -78,7 +78,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .tips(&["nondeterministic_output"])
         .docs(
             "1.0.0",
-            "Returns the Unix time in seconds of the last checkpoint, or else of the node's start.",
+            "Returns the Unix time in seconds of the last checkpoint or scheduled snapshot, or else of the node's start.",
         ),
     session("replconf", -1, SessionCommand::ReplConf)
         .flags(ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT))
