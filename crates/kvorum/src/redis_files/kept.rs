@@ -89,7 +89,7 @@ impl KeptFiles {
             && !self.is_temporary
             && let Err(error) = outdated::set_aside(&self.data, &self.dump)
         {
-            tracing::error!("{error}");
+            tracing::error!(event = "snapshot_failed", "{error}");
         }
     }
 
