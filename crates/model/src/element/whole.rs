@@ -10,9 +10,7 @@ use super::{ElementKey, ElementRange, Expanded, Space, pages_of};
 use crate::context::{Context, damaged, read_packed};
 use crate::effects::Value;
 use crate::error::Stop;
-use crate::float::score;
 use crate::packed::{Packed, Packer};
-use crate::rdb::Element;
 use crate::value_type::ValueType;
 use crate::view::{Record, expired_since};
 use bytes::Bytes;
@@ -54,13 +52,8 @@ fn is_expandable(value_type: ValueType) -> bool {
     value_type == ValueType::List || Shape::of(value_type).is_some()
 }
 
-fn element_of<'e>(shape: Shape, name: &'e [u8], value: &'e [u8], time_ms: Option<u64>) -> Element<'e> {
-    match shape {
-        Shape::Hash => Element::Field(name, value, time_ms),
-        Shape::Set => Element::Item(name),
-        Shape::Sorted => Element::Scored(name, score(value)),
-    }
-}
+/// Receives an element of a list, or the name of a field or member with its value or packed score, and its expiry time.
+type EachElement<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>);
 
 impl<'r> Context<'_, 'r> {
     /// Returns the elements of the collection in `record`. If they are stored as separate entries, they are
@@ -86,16 +79,14 @@ impl<'r> Context<'_, 'r> {
         &self,
         key: &[u8],
         record: Record,
-        each: &mut dyn FnMut(Element<'_>),
+        each: EachElement<'_>,
     ) -> Result<(), Stop> {
         let shape = Shape::of(record.value_type);
         if !Expanded::is(&record.value) {
             let all = read_packed(key, record)?;
             match shape {
-                Some(shape) => {
-                    shape.unpack(&all).for_each(|(name, value)| each(element_of(shape, name, value, None)))
-                }
-                None => all.iter().for_each(|item| each(Element::Item(item))),
+                Some(shape) => shape.unpack(&all).for_each(|(name, value)| each(name, value, None)),
+                None => all.iter().for_each(|item| each(item, &[], None)),
             }
             return Ok(());
         }
@@ -112,12 +103,12 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Passes the unexpired elements of an expanded hash, set or sorted set to `each`. Returns how many are stored.
-    fn visit_expanded(&self, members: &Members<'_>, each: &mut dyn FnMut(Element<'_>)) -> Result<u64, Stop> {
+    fn visit_expanded(&self, members: &Members<'_>, each: EachElement<'_>) -> Result<u64, Stop> {
         let range = members.in_order();
         let mut visit = |name: &[u8], value: &[u8]| {
             let time_ms = self.due_times(members.key, &[name])?.remove(name);
             if expired_since(time_ms, self.expiry_ms()).is_none() {
-                each(element_of(members.shape, name, value, time_ms));
+                each(name, value, time_ms);
             }
             Ok(())
         };
@@ -134,13 +125,13 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Passes the elements of an expanded list to `each`, and returns their number.
-    fn visit_list(&self, key: &[u8], all: &Expanded, each: &mut dyn FnMut(Element<'_>)) -> Result<u64, Stop> {
+    fn visit_list(&self, key: &[u8], all: &Expanded, each: EachElement<'_>) -> Result<u64, Stop> {
         let list = LongList::new(key, all.clone()).ok_or_else(|| damaged(key, "is damaged"))?;
         let mut count = 0;
         for part in list.places(self, &(0..list.len()))? {
             self.elements(&part, &mut |_, item| {
                 count += 1;
-                each(Element::Item(item));
+                each(item, &[], None);
                 ControlFlow::Continue(())
             })?;
         }

@@ -15,7 +15,7 @@ use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// The type byte of a hash with expiring fields in the format of Valkey 9.
-pub const HASH_OF_VALKEY: u8 = kind::HASH_OF_VALKEY;
+pub const TIMED_HASH_OF_VALKEY: u8 = kind::HASH_OF_VALKEY;
 
 /// A part of a value.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -28,7 +28,7 @@ mod templates;
 mod visit;
 
 pub use elements::{
-    Decoded, Element, HASH_OF_VALKEY, open_payload, read_value, seal_payload, type_byte, version_for,
+    Decoded, Element, TIMED_HASH_OF_VALKEY, open_payload, read_value, seal_payload, type_byte, version_for,
     write_length, write_stream_entries, write_string,
 };
 pub use foreign::{module_name, skip_key_metadata, skip_module_items};

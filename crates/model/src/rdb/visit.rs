@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::effects::Effects;
 use crate::element::{StoredFilter, key_expiry};
 use crate::error::Stop;
+use crate::float::score;
 use crate::value_type::ValueType;
 use crate::view::View;
 
@@ -37,7 +38,11 @@ pub fn visit_value(
     match value_type {
         ValueType::String | ValueType::Json => each(Element::Item(&record.value)),
         ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet => {
-            context.visit_collection(key, record, each)?;
+            context.visit_collection(key, record, &mut |name, value, time_ms| match value_type {
+                ValueType::Hash => each(Element::Field(name, value, time_ms)),
+                ValueType::SortedSet => each(Element::Scored(name, score(value))),
+                _ => each(Element::Item(name)),
+            })?;
         }
         ValueType::Stream => {
             let state = stream::visit(&context, key, |(id, words), _| {

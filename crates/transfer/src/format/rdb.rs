@@ -9,7 +9,7 @@ use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::input_limit::{self, within_memory};
 use kvorum_model::rdb::{
-    CHECKSUM, Element, HASH_OF_VALKEY, Reader, Templates, is_of_valkey, skip_key_metadata, version_for,
+    CHECKSUM, Element, Reader, TIMED_HASH_OF_VALKEY, Templates, is_of_valkey, skip_key_metadata, version_for,
     write_length, write_string,
 };
 use kvorum_model::{SLOTS, slot};
@@ -274,7 +274,7 @@ pub(crate) fn write_record_of_valkey(record: &Record, to: &mut dyn Write) -> Res
         return write_record(record, to).map(drop);
     }
 
-    write_key(record, HASH_OF_VALKEY, to)?;
+    write_key(record, TIMED_HASH_OF_VALKEY, to)?;
     let mut bytes = Vec::new();
     write_length(&mut bytes, record.value.count());
     record.value.for_each_piece(&mut |elements| {

@@ -28,10 +28,10 @@ fn describe(mut file: &[u8]) -> Vec<String> {
     let mut add = |item| {
         match item {
             Item::Index(index) => {
-                lines.push(format!("{} {}", index.namespace, printable(&index.command()[1..].join(&b' '))))
+                lines.push(format!("{} {}", index.namespace, printable(&index.command()[1..].join(&b' '))));
             }
             Item::Unsupported { kind, key, .. } => {
-                lines.push(format!("{kind}: {}", printable(&key.unwrap_or_default())))
+                lines.push(format!("{kind}: {}", printable(&key.unwrap_or_default())));
             }
             _ => {}
         }
