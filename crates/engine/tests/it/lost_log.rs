@@ -29,7 +29,7 @@ fn newest_used_segment(fs: &SimFs) -> PathBuf {
 fn refusal(fs: &SimFs) -> Error {
     let checked = kvorum_engine::check(STORE, &settings(), &parts(fs));
     assert!(!checked.is_ok_and(|checked| checked.is_clean()), "the check passes");
-    open(fs).err().expect("the store does not open")
+    open(fs).expect_err("the store does not open")
 }
 
 fn rename(fs: &SimFs, from: &str, to: &str) {
