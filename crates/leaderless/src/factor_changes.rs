@@ -95,13 +95,14 @@ impl LeaderlessService {
     }
 
     /// Advances this node's part in all changes of replication factors, and publishes its progress. `is_checked` says
-    /// whether the replicas that are not open are known to need no entries.
+    /// whether the replicas that are not open are known to need no entries. Returns whether it has stopped copying only
+    /// because its time was up.
     pub(super) async fn follow_factor_changes(
         self: &Arc<Self>,
         changes: &mut FollowedChanges,
         placement: &Arc<Placement>,
         is_checked: bool,
-    ) {
+    ) -> bool {
         self.note_factor_changes(changes, placement);
 
         // A hint can be that of a write which has failed, and which no replica has yet.
@@ -126,6 +127,7 @@ impl LeaderlessService {
         }
 
         *self.factor_progress.published.lock() = (changes.fingerprint, published);
+        Instant::now() >= until
     }
 
     /// Adds the changes that this node's commands have begun to use, and forgets those that have ended.

@@ -70,11 +70,12 @@ impl LeaderlessService {
                 self.check_lease(&host);
             }
 
-            // Neither a rebuild nor a removal is throttled, because the cluster lacks copies until they end.
+            // Rebuilds, removals and changes of a replication factor are not throttled, because the cluster lacks copies
+            // until they end.
             let placement = self.placement();
             let begun = Instant::now();
             self.move_entries(&placement, &mut round).await;
-            self.follow_factor_changes(&mut changes, &placement, round.is_checked).await;
+            let is_copying = self.follow_factor_changes(&mut changes, &placement, round.is_checked).await;
 
             let repair_begun = Instant::now();
             if placement.has(self.me) {
@@ -82,7 +83,7 @@ impl LeaderlessService {
             }
 
             let pause_min = if self.has_nothing_to_repair() { POLL_EVERY } else { REPAIR_EVERY };
-            pause = pause_min.max(since(repair_begun) * PAUSE_FACTOR);
+            pause = if is_copying { REPAIR_EVERY } else { pause_min.max(since(repair_begun) * PAUSE_FACTOR) };
 
             let is_complete =
                 round.is_checked && self.opened().iter().all(|(_, replica)| replica.is_complete());
