@@ -19,13 +19,13 @@ async function prefix(keys) {
   for (const earlier of ["keys?ns=8", "keys?ns=9&prefix=old%3A"]) {
     await keys.go(earlier);
     await keys.go("keys?ns=8&prefix=old%3A");
-    await page.waitForSelector('header .namespace:has-text("8")');
+    await page.waitForSelector('nav.path a[href="#keys?ns=8&prefix=old%3A"]');
     await keys.press("Delete prefix …", "main");
     await page.waitForSelector("text=Delete 3 keys");
     await page.goBack();
     await closes(keys);
   }
-  assert.deepEqual([cli("-n", "8", "DBSIZE"), cli("-n", "9", "DBSIZE")], ["4", "4"]);
+  for (const database of ["8", "9"]) assert.equal(cli("-n", database, "EXISTS", "old:1", "old:2", "old:3", "kept"), "4");
 }
 
 /** Regression test: the confirmed command went to the namespace of the previous URL. @type {Scenario} */
