@@ -137,7 +137,7 @@ impl Task<'_> {
                 // The standby has recorded its own while it applied the changes.
                 Content::History => {}
                 Content::RequestIds => {
-                    self.site.copy_request_ids(&mut peers.fetcher, &members, &source).await?
+                    self.site.copy_request_ids(&mut peers.fetcher, &members, &source).await?;
                 }
             }
         }

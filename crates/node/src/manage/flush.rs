@@ -3,6 +3,7 @@
 use super::namespaces::Namespaces;
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::{NamespaceId, Result};
+use kvorum_execute::history::PastMoment;
 
 impl Namespaces {
     /// Returns whether the keys of a namespace are kept beyond their expiry times, as far as this node knows.
@@ -11,12 +12,13 @@ impl Namespaces {
     }
 
     /// Durably removes the indexes of a namespace whose keys have all been deleted, and lets its keys expire again.
+    /// `present` is the end of its history, if that could be read.
     ///
     /// # Errors
     /// Fails if the store or the control plane refuses a change.
-    pub async fn forget_keys(&self, namespace: NamespaceId) -> Result<()> {
+    pub async fn forget_keys(&self, namespace: NamespaceId, present: Option<PastMoment>) -> Result<()> {
         if !self.indexes(namespace).is_empty() {
-            self.drop_indexes(namespace).await?;
+            self.drop_indexes(namespace, present).await?;
         }
 
         if self.holds_expiry(namespace)

@@ -1,7 +1,6 @@
 //! Creates, finds and drops the definitions of search indexes.
 
 use super::namespaces::Namespaces;
-use crate::route::history::points::HistoryPoint;
 use kvorum_catalog::indexes::{IndexDefinition, Indexes};
 use kvorum_catalog::link::Access;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
@@ -97,11 +96,11 @@ impl Namespaces {
     }
 
     /// Durably removes all indexes of a namespace that has just been flushed. If it has a history, their definitions are
-    /// kept for a rewind.
+    /// kept for a rewind. `present` is the end of that history, if it could be read.
     ///
     /// # Errors
     /// Fails if the store or the control plane refuses the change.
-    pub async fn drop_indexes(&self, namespace: NamespaceId) -> Result<()> {
+    pub async fn drop_indexes(&self, namespace: NamespaceId, present: Option<PastMoment>) -> Result<()> {
         let own = self.node.current(namespace);
         let history_ms = self.by_id(own).map_or(0, |info| info.settings.history_ms);
         if history_ms == 0 || !self.node.has_feature(Feature::FlushedIndexes) {
@@ -110,7 +109,6 @@ impl Namespaces {
 
         // The flush has the time of its leader, which can be ahead of this node's clock.
         let now_ms = self.node.now_ms();
-        let present = self.node.past_moment(own, HistoryPoint::Now).await;
         let stamp = present.map_or(Stamp::last_of(now_ms), |moment| moment.stamp);
         let oldest = Stamp::first_of(now_ms.saturating_sub(history_ms + HISTORY_MARGIN_MS));
         let others = self.list().into_iter().filter(|other| other.id != own);

@@ -108,7 +108,7 @@ fn back_up(source: &Rig) {
 }
 
 fn restored(backup: &Path) -> Rig {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().expect("a directory");
     let data = directory.path().join("data");
     assert!(run(program().arg("restore").arg(backup).arg("--data").arg(&data)).status.success());
 

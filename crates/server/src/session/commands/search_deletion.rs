@@ -5,7 +5,7 @@ use crate::execute::permitted_scan::pattern_of_prefix;
 use crate::session::Session;
 use bytes::Bytes;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Keyspace, Reply, Run, resolve};
-use kvorum_node::{Error, IndexDefinition, NamespaceId, Request};
+use kvorum_node::{Error, HistoryPoint, IndexDefinition, NamespaceId, Request};
 use kvorum_search::{Schema, Search};
 
 /// The number of keys that are examined and deleted at once.
@@ -97,7 +97,9 @@ impl Session {
         self.run_alone(args.words(), session).await?;
 
         for namespace in self.flushed_with_settings(resolve(args)?) {
-            let forgotten = self.shared.node.namespaces().forget_keys(namespace).await;
+            let node = &self.shared.node;
+            let present = node.past_moment(namespace, HistoryPoint::Now).await.ok();
+            let forgotten = node.namespaces().forget_keys(namespace, present).await;
             forgotten.map_err(|error| {
                 Error::Unknown(format!("the keys were deleted, but indexes or held expiry remain: {error}"))
             })?;
