@@ -9,14 +9,17 @@ use crate::settings::Settings;
 use clap::ArgMatches;
 use kvorum_node::NodeParts;
 use kvorum_node::backup::{RestoreOptions, restore_stream};
-use kvorum_transfer::{BackupStream, Counts, Endpoint, ExportOptions, Format, Observer as _};
+use kvorum_transfer::{BackupStream, Counts, Endpoint, ExportOptions, Format, Observer as _, call_once};
 use std::error::Error;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
-/// The least memory for reading the copy. A node accepts values up to an eighth of its memory.
-const MEMORY_BYTES_MIN: u64 = 64 << 20;
+/// The memory for reading the copy, unless its values need more.
+const MEMORY_BYTES: u64 = 64 << 20;
+/// A node accepts values up to an eighth of its memory.
 const MEMORY_PER_VALUE_BYTE: u64 = 8;
 
 /// The exit status of a shell's command after Ctrl-C.
@@ -79,7 +82,12 @@ fn export_copy(
     directory: &Path,
     settings: &Settings,
 ) -> Result<Counts, Box<dyn Error>> {
-    options.checked_format()?;
+    // A mistake must not show only after the long download.
+    let format = options.checked_format()?;
+    if let Some(namespace) = &options.from {
+        call_once(node, namespace, &["PING"])?;
+    }
+
     let copy = ScratchDir::claim(directory).map_err(|error| {
         format!("cannot use {} for a temporary copy: {error}; see --work-dir", directory.display())
     })?;
@@ -98,14 +106,35 @@ fn export_copy(
     meter.end();
     restored.map_err(|error| format!("cannot copy the data to {}: {error}", directory.display()))?;
 
-    let memory =
-        settings.memory.unwrap_or(MEMORY_BYTES_MIN.max(MEMORY_PER_VALUE_BYTE * backup.value_bytes_max));
-    let settings = Settings { memory: Some(memory), max_value_bytes: None, ..settings.clone() };
-    // The position of an interrupted export belongs to another moment.
-    let options = ExportOptions { restart: true, bytes_per_second: None, ..options.clone() };
-    Ok(copy.serve(&settings, |_, server| {
-        kvorum_transfer::export(server, &options, &console).map_err(|error| error.to_string())
-    })?)
+    // The export may have to begin again, so standard output gets only a complete file.
+    let file = options.file.clone().unwrap_or_else(|| copy.store().join("export"));
+    let to_file = ExportOptions {
+        file: Some(file.clone()),
+        format: Some(format),
+        // The position of an interrupted export belongs to another moment.
+        restart: true,
+        bytes_per_second: None,
+        ..options.clone()
+    };
+    let export_with = |memory| {
+        let settings = Settings { memory: Some(memory), max_value_bytes: None, ..settings.clone() };
+        copy.serve(&settings, |_, server| {
+            kvorum_transfer::export(server, &to_file, &console).map_err(|error| error.to_string())
+        })
+    };
+
+    // The export may run beside the node, so it takes as much memory as that only if a large value needs it.
+    let large_bytes = MEMORY_PER_VALUE_BYTE * backup.value_bytes_max;
+    let counts = match export_with(MEMORY_BYTES) {
+        Err(_) if large_bytes > MEMORY_BYTES => export_with(large_bytes)?,
+        exported => exported?,
+    };
+
+    if options.file.is_none() {
+        io::copy(&mut File::open(file)?, &mut io::stdout())?;
+        io::stdout().flush()?;
+    }
+    Ok(counts)
 }
 
 /// Has Ctrl-C and `SIGTERM` remove the copy before they end the process, because it can be very large.

@@ -49,6 +49,14 @@ fn an_export_has_the_keys_of_one_moment() {
 }
 
 #[test]
+fn the_copy_of_an_export_can_read_the_largest_values_of_its_node() {
+    let mut rig = Rig::new();
+    rig.execute(&format!("SET a 1; JSON.SET document $ \"{}\"", "x".repeat(20 << 20)));
+    rig.expect("export all.rdb", 0, "2 read: 2 written");
+    rig.expect("export one.rdb --from missing", 1, &format!("namespace missing at {}", rig.address));
+}
+
+#[test]
 fn an_export_without_a_snapshot_needs_a_flag() {
     let mut rig = Rig::new();
     rig.execute(
