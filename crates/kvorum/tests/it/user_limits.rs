@@ -60,14 +60,14 @@ fn requests_beyond_the_rate_are_refused_without_an_effect_on_the_data_or_on_othe
 
 /// Regression test: the server executes these commands itself, and did not count them.
 #[test]
-fn moves_and_copies_to_another_database_count_as_requests() {
+fn moves_copies_and_commands_of_indexes_count_as_requests() {
     let dir = tempfile::tempdir().unwrap();
     let node = restarted_with_user(dir.path(), "max-requests=1");
     let mut shop = node.connect();
     shop.call(&["AUTH", "shop", "x"]);
 
-    for command in [&["MOVE", "a", "1"][..], &["COPY", "a", "b", "DB", "1"], &["FT.DROPINDEX", "index", "DD"]]
-    {
-        assert!((0..1000).any(|_| is_limit(&shop.call(command))), "{command:?}");
+    for command in ["MOVE a 1", "COPY a b DB 1", "FT.DROPINDEX index DD", "FT.INFO index"] {
+        let words: Vec<&str> = command.split(' ').collect();
+        assert!((0..1000).any(|_| is_limit(&shop.call(&words))), "{command}");
     }
 }

@@ -291,7 +291,7 @@ impl Session {
             Run::Data(_)
                 | Run::Keyspace(_)
                 | Run::Session(SessionCommand::History | SessionCommand::Changes | SessionCommand::Search)
-                | Run::Session(SessionCommand::IndexDrop)
+                | Run::Session(SessionCommand::IndexInfo | SessionCommand::IndexDrop)
                 | Run::Session(
                     SessionCommand::Move | SessionCommand::CopyToDatabase | SessionCommand::FlushWithIndexes
                 )
