@@ -200,7 +200,7 @@ pub use disk::SpaceClaim;
 pub use error::{Error, Result};
 pub use iter::{CountBudget, Range, Scan, ScanLimit, Scanned, Visited};
 #[doc(hidden)]
-pub use log_owner::is_log_file;
+pub use log_owner::{is_log_file, opening_mark};
 #[cfg(feature = "mutations")]
 pub use mutations::{Mutation, mutate};
 pub use options::{

@@ -95,7 +95,7 @@ pub(crate) fn check_default_dir(fs: &dyn Fs, path: &Path) -> Result<()> {
 }
 
 /// Fails if `log_dir` is the store's own directory. Also fails if the store has had a log, and that is still in the
-/// default directory, or `log_dir` does not exist, has only other files, or has an older log. A wrong path is more likely
+/// default directory, or `log_dir` does not exist, has no log, or has an older one. A wrong path is more likely
 /// than a lost log, so this is not reported as damage either.
 pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Result<()> {
     // Both directories have a lock file and a manifest with the same names.
@@ -118,8 +118,9 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
     let mistake = |finding: &str| {
         Err(Error::Invalid(format!(
             "{} {finding}: set wal_dir to the directory of the store's log. If that log is lost, create an empty \
-             directory in its place",
-            log_dir.display()
+             directory in its place, and delete {}",
+            log_dir.display(),
+            path.join(OPENINGS_IN_STORE).display()
         )))
     };
     if !fs.exists(log_dir).map_err(|e| Error::io("look for", log_dir, e))? {
@@ -134,9 +135,13 @@ pub(crate) fn check_separate_dir(fs: &dyn Fs, path: &Path, log_dir: &Path) -> Re
         return mistake("holds no log, but other files");
     }
 
-    if !has_log || !is_superseded(fs, path, log_dir)? {
+    if !is_superseded(fs, path, log_dir)? {
         return Ok(());
     }
+    if !has_log {
+        return mistake("is empty, as if its device were not mounted");
+    }
+
     match read_id(fs, &log_dir.join(IN_LOG))? {
         Some(owner) if owner == id => mistake("holds an older copy of the log"),
         // The log names another store, which `check` reports once the log is open.
@@ -152,6 +157,14 @@ pub fn is_log_file(name: &str) -> bool {
     segment_id(name).or(recorded_id(name)).is_some()
         || is_manifest_file(name)
         || [IN_LOG, OPENINGS_IN_LOG].contains(&name)
+}
+
+/// Returns a number that rises whenever the store in `path` is opened for writing. The store need not be open.
+///
+/// # Errors
+/// Fails if the file with that number exists, but cannot be read.
+pub fn opening_mark(fs: &dyn Fs, path: &Path) -> Result<u64> {
+    read_count(fs, &path.join(OPENINGS_IN_STORE))
 }
 
 /// Returns whether the store has been opened with a later log than the one in `log_dir`.

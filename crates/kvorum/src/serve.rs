@@ -146,8 +146,15 @@ fn open_node(
     crate::backup::restore_at_start(settings, node.cluster.as_ref().map(|cluster| &*cluster.name))?;
     files.load_or_check(settings, node.cluster.is_some())?;
 
-    let node =
-        Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
+    let node = Node::open(node).map_err(|error| {
+        let data = settings.data.display();
+        match error {
+            kvorum_node::Error::Unusable(why) => format!(
+                "cannot open {data}: {why}. Restore a backup, or copy what is intact with `kvorum check {data} --salvage DIRECTORY`"
+            ),
+            error => format!("cannot open {data}: {error}"),
+        }
+    })?;
     // The node reports a problem if its data does not come from the backup that `restore_from` names.
     crate::backup::expect_restore(settings, &node)?;
 

@@ -69,13 +69,19 @@ fn a_store_does_not_start_without_its_separate_log() {
     let error = refused(&run(kvorum(&["--wal-dir"]).arg(&data).arg("--data").arg(&data).args(ANY_PORTS)));
     assert!(error.contains("is the directory of the store"), "{error}");
 
-    // An empty directory stands for a lost log, however often it is tried.
+    // An empty directory stands for a lost log only once that is confirmed, however often it is tried.
     let empty = folder.path().join("empty");
     DirBuilder::new().mode(0o700).create(&empty).unwrap();
+    let start = || refused(&run(kvorum(&["--wal-dir"]).arg(&empty).arg("--data").arg(&data).args(ANY_PORTS)));
     for _ in 0..2 {
-        let error =
-            refused(&run(kvorum(&["--wal-dir"]).arg(&empty).arg("--data").arg(&data).args(ANY_PORTS)));
-        assert!(error.contains("damaged"), "{error}");
+        let error = start();
+        assert!(error.contains("not mounted") && error.contains("LOG_OPENINGS"), "{error}");
+    }
+
+    std::fs::remove_file(data.join("LOG_OPENINGS")).unwrap();
+    for _ in 0..2 {
+        let error = start();
+        assert!(error.contains("damaged") && error.contains("--salvage"), "{error}");
     }
 
     assert_eq!(Node::start(&data, &flags).connect().call(&["GET", "k"]), Reply::bulk("v"));
