@@ -23,8 +23,8 @@ use std::time::Duration;
 pub(crate) enum Command {
     /// Run a node.
     Serve(Sources),
-    /// Run a node with the arguments of `redis-server`.
-    RedisServer(Vec<String>),
+    /// Run a node with the arguments of `redis-server` or `valkey-server`.
+    RedisServer { arguments: Vec<String>, is_valkey: bool },
     /// Print a help text or a version.
     Print(String),
     /// Show the effective settings.
@@ -86,18 +86,20 @@ pub(crate) fn parse() -> Command {
     let arguments: Vec<_> = arguments.collect();
 
     match (path.file_name().and_then(OsStr::to_str), &arguments[..]) {
-        (Some("redis-server" | "valkey-server"), all) => redis_server_command(all),
+        (Some(name @ ("redis-server" | "valkey-server")), all) => redis_server_command(name, all),
         (Some("redis-cli" | "valkey-cli"), all) => redis_cli_command(all),
-        (_, [first, rest @ ..]) if first == "redis-server" => redis_server_command(rest),
+        (_, [first, rest @ ..]) if first == "redis-server" => redis_server_command("redis-server", rest),
         (_, [only]) if only == "-h" => Command::Print(help::OVERVIEW.to_owned()),
         _ => own_command(),
     }
 }
 
-fn redis_server_command(arguments: &[OsString]) -> Command {
+fn redis_server_command(name: &str, arguments: &[OsString]) -> Command {
     let arguments: Option<Vec<_>> = arguments.iter().map(|word| word.to_str().map(str::to_owned)).collect();
     let arguments = arguments.unwrap_or_else(|| clap::Error::new(ErrorKind::InvalidUtf8).exit());
-    crate::redis_server::information(&arguments).map_or(Command::RedisServer(arguments), Command::Print)
+    let is_valkey = name == "valkey-server";
+    crate::redis_server::information(&arguments)
+        .map_or(Command::RedisServer { arguments, is_valkey }, Command::Print)
 }
 
 /// This reads neither the settings file nor the variables `KVORUM_…`.

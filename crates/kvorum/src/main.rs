@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         cli::Command::Serve(sources) => {
             load(&sources).and_then(|settings| serve::serve(&settings, sources, None))
         }
-        cli::Command::RedisServer(arguments) => serve_as_redis(&arguments),
+        cli::Command::RedisServer { arguments, is_valkey } => serve_as_redis(&arguments, is_valkey),
         cli::Command::Print(text) => {
             tell!("{text}\n");
             Ok(())
@@ -115,7 +115,7 @@ fn exit_on_closed_pipe(command: &cli::Command) {
     if !matches!(
         command,
         cli::Command::Serve(_)
-            | cli::Command::RedisServer(_)
+            | cli::Command::RedisServer { .. }
             | cli::Command::Playground { .. }
             | cli::Command::Transfer { .. }
     ) {
@@ -124,8 +124,8 @@ fn exit_on_closed_pipe(command: &cli::Command) {
     }
 }
 
-fn serve_as_redis(arguments: &[String]) -> Result<(), String> {
-    let (mut redis, sources) = redis_server::RedisServer::prepare(arguments)?;
+fn serve_as_redis(arguments: &[String], is_valkey: bool) -> Result<(), String> {
+    let (mut redis, sources) = redis_server::RedisServer::prepare(arguments, is_valkey)?;
     serve::serve(&load(&sources)?, sources, Some(&mut redis))
 }
 

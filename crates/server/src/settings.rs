@@ -62,6 +62,8 @@ pub struct ServerSettings {
     pub is_store_temporary: bool,
     /// When the program replaces `dump.rdb`; `None` if it keeps no such file.
     pub save_rules: Option<SaveRules>,
+    /// Whether the program keeps the append-only files of Redis; `None` if it cannot keep any.
+    pub append_only: Option<bool>,
     /// Whether `appendfsync` was last set to `no`, which gives the same durability as `everysec`.
     pub(crate) is_appendfsync_no: bool,
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
@@ -173,6 +175,11 @@ impl ServerSettings {
     /// The longest `timeout`, as in Redis.
     pub const TIMEOUT_SECONDS_MAX: u64 = i32::MAX as u64;
 
+    /// Returns the value of `appendonly`. Without files of Redis, the store's own log counts, unless it is discarded.
+    pub(crate) fn is_append_only(&self) -> bool {
+        self.append_only.unwrap_or(!self.is_store_temporary)
+    }
+
     /// Returns the users file, unless the program generates it.
     pub(crate) fn editable_users_file(&self) -> Option<&PathBuf> {
         if self.has_users_in_configuration { None } else { self.users_file.as_ref() }
@@ -189,6 +196,7 @@ impl Default for ServerSettings {
             has_users_in_configuration: false,
             is_store_temporary: false,
             save_rules: None,
+            append_only: None,
             is_appendfsync_no: false,
             resp_cluster: None,
             resp_replica: None,

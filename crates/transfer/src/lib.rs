@@ -29,7 +29,7 @@ pub use copy::copy_namespace;
 pub use error::Error;
 pub use export::{ExportOptions, export};
 pub use format::Format;
-pub use format::rdb_writer::RdbWriter;
+pub use format::rdb_writer::{RdbWriter, is_for_valkey};
 pub use format::rows::TableOptions;
 pub use import::import;
 pub use import::options::{ImportOptions, Source};

@@ -2,16 +2,18 @@
 
 use super::append_only::AppendOnlyFiles;
 use super::partial::PartialFile;
-use super::{known, outdated};
+use super::{RedisFiles, known, outdated};
+use kvorum_transfer::is_for_valkey;
 use std::fs::{self, File};
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-/// What a snapshot is for. It always replaces the append-only files, if there are any.
+/// What a snapshot is for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Targets {
     /// Whether it replaces `dump.rdb`.
     pub(super) dump: bool,
+    /// Whether it replaces the append-only files.
+    pub(super) log: bool,
     /// Whether the store takes no more writes.
     pub(super) is_final: bool,
 }
@@ -19,8 +21,8 @@ pub(super) struct Targets {
 pub(super) struct KeptFiles {
     data: PathBuf,
     dump: PathBuf,
-    log: Option<AppendOnlyFiles>,
-    /// Whether the files have the format of Valkey 9, which they then keep.
+    log: AppendOnlyFiles,
+    /// Whether the way back leads to Valkey.
     is_of_valkey: bool,
     /// Whether the store is discarded, so that even an old snapshot is the best that the next start gets.
     is_temporary: bool,
@@ -30,31 +32,36 @@ impl KeptFiles {
     /// Takes the files over. This must precede the store's first write for a client.
     pub(super) fn open(
         data: &Path,
-        dump: PathBuf,
-        manifest: Option<PathBuf>,
+        places: &RedisFiles,
+        keeps_log: bool,
         is_temporary: bool,
     ) -> Result<KeptFiles, String> {
-        let log = manifest.map(|manifest| AppendOnlyFiles { data: data.to_owned(), manifest });
-        let parts = log.iter().flat_map(|log| log.parts().unwrap_or_default()).map(|(_, path)| path);
-        let is_of_valkey =
-            parts.chain([dump.clone(), outdated::path_of(&dump)]).any(|path| is_of_valkey(&path));
+        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        let dump = absolute(&places.dump);
+        let log = AppendOnlyFiles { data: data.to_owned(), manifest: absolute(&places.manifest) };
+
+        let parts = log.parts().into_iter().flatten().filter(|_| keeps_log).map(|(_, path)| path);
+        let mut snapshots = parts.chain([dump.clone(), outdated::path_of(&dump)]);
+        let is_of_valkey = places.is_in_place_of_valkey
+            || snapshots.any(|path| File::open(path).is_ok_and(|file| is_for_valkey(&file)));
 
         let files = KeptFiles { data: data.to_owned(), dump, log, is_of_valkey, is_temporary };
         // Servers with temporary stores can share the directory, so a partial file may be that of another one.
         if !is_temporary {
-            for path in files.log.iter().map(AppendOnlyFiles::partial_path).chain([files.partial_path()]) {
+            for path in [files.log.partial_path(), files.partial_path()] {
                 _ = fs::remove_file(path);
             }
         }
-        files.mark_behind().map(|()| files)
+        files.mark_behind(keeps_log).map(|()| files)
     }
 
     pub(super) fn dump(&self) -> &Path {
         &self.dump
     }
 
-    pub(super) fn has_log(&self) -> bool {
-        self.log.is_some()
+    /// Returns whether there is a `dump.rdb` that must not fall behind the store.
+    pub(super) fn has_dump(&self) -> bool {
+        !self.is_temporary && self.dump.exists() && known::is_known(&self.data, &self.dump) == Ok(true)
     }
 
     /// Replaces the files with the snapshot that `write` puts into an empty file. Its second argument says whether that
@@ -64,21 +71,19 @@ impl KeptFiles {
         targets: Targets,
         write: impl FnOnce(&File, bool) -> Result<(), String>,
     ) -> Result<(), String> {
-        if !targets.dump && self.log.is_none() {
+        if !targets.dump && !targets.log {
             return Ok(());
         }
 
-        // A `SHUTDOWN` may have completed the files before the last writes.
-        if targets.is_final {
-            self.mark_behind()?;
-        }
+        // A `SHUTDOWN` may have completed the files before the last writes, and a log that was switched on has no files yet.
+        self.mark_behind(targets.log)?;
         let snapshot = PartialFile::create(&self.partial_path(), &self.dump)?;
         write(&snapshot.file, self.is_of_valkey)?;
 
         let installed = self.install(snapshot, targets);
         // After a failed `SHUTDOWN`, the store takes writes again.
         if installed.is_err() && targets.is_final {
-            self.mark_behind()?;
+            self.mark_behind(targets.log)?;
         }
         installed
     }
@@ -95,9 +100,9 @@ impl KeptFiles {
 
     fn install(&self, snapshot: PartialFile, targets: Targets) -> Result<(), String> {
         let mut written = Vec::new();
-        if let Some(log) = &self.log {
-            log.replace(&snapshot.file, targets.is_final)?;
-            written.push(log.manifest.as_path());
+        if targets.log {
+            self.log.replace(&snapshot.file, targets.is_final)?;
+            written.push(self.log.manifest.as_path());
         }
 
         if targets.dump {
@@ -109,17 +114,12 @@ impl KeptFiles {
     }
 
     /// Records that the store may have writes that the files lack.
-    fn mark_behind(&self) -> Result<(), String> {
+    fn mark_behind(&self, keeps_log: bool) -> Result<(), String> {
         known::revoke_saved(&self.data)?;
-        self.log.as_ref().map_or(Ok(()), AppendOnlyFiles::mark_behind)
+        if keeps_log { self.log.mark_behind() } else { Ok(()) }
     }
 
     fn partial_path(&self) -> PathBuf {
         self.dump.with_added_extension("partial")
     }
-}
-
-fn is_of_valkey(path: &Path) -> bool {
-    let mut start = [0; 6];
-    File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == *b"VALKEY"
 }

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 const RECORD: &str = "REDIS_FILES";
 
 /// The file in the data directory that lists the files which have all data of the store, each with its fingerprint. It
-/// exists from a stop that has written them until the next start.
+/// exists from a stop that has written them until the next start. Release 0.5.0 does not remove it, so its first line says
+/// which opening of the store it belongs to.
 const SAVED: &str = "REDIS_FILES_SAVED";
 
 /// A snapshot ends with its checksum and a log only grows, so the length and both ends identify a file. Its time does not,
@@ -49,7 +50,7 @@ pub(super) fn record(data: &Path, files: &[&Path]) -> Result<(), String> {
 /// Records that these files have all data of the store. This must be revoked before the store takes another write.
 pub(super) fn record_saved(data: &Path, files: &[&Path]) -> Result<(), String> {
     let line = |path: &&Path| Ok(format!("{} {}", fingerprint(path)?, name_of(path).display()));
-    let lines: Result<Vec<_>, String> = files.iter().map(line).collect();
+    let lines: Result<Vec<_>, String> = [opening(data)].into_iter().chain(files.iter().map(line)).collect();
     write_lines(&data.join(SAVED), &lines?)
 }
 
@@ -67,7 +68,14 @@ pub(super) fn revoke_saved(data: &Path) -> Result<(), String> {
 pub(super) fn saved_fingerprint(data: &Path, path: &Path) -> Result<Option<String>, String> {
     let ending = format!(" {}", name_of(path).display());
     let lines = read_lines(&data.join(SAVED))?;
+    if lines.first() != Some(&opening(data)?) {
+        return Ok(None);
+    }
     Ok(lines.iter().find_map(|line| line.strip_suffix(&ending)).map(str::to_owned))
+}
+
+fn opening(data: &Path) -> Result<String, String> {
+    kvorum_engine::opening_mark(&StdFs, data).map(|mark| mark.to_string()).map_err(|error| error.to_string())
 }
 
 /// Renames `replacement` to `part`, or without one removes `part`. That is `file` itself, or a part of the log whose
@@ -129,7 +137,7 @@ fn name_of(path: &Path) -> OsString {
     path.file_name().unwrap_or_default().to_owned()
 }
 
-/// Returns the file itself if it exists, or for `NAME.manifest` all files whose names begin with `NAME`.
+/// Returns the file itself if it exists, or for `NAME.manifest` the files `NAME` and `NAME.*`.
 fn parts_of(path: &Path) -> io::Result<Parts> {
     let mut parts = Parts::new();
     let name = name_of(path);
@@ -143,7 +151,8 @@ fn parts_of(path: &Path) -> io::Result<Parts> {
 
     for entry in fs::read_dir(path.with_file_name("."))? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(prefix) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.strip_prefix(prefix).is_some_and(|ending| ending.is_empty() || ending.starts_with('.')) {
             parts.insert(entry.file_name(), entry.path());
         }
     }

@@ -38,6 +38,8 @@ pub(crate) struct RedisFiles {
     single_log: PathBuf,
     /// `None` if the node does not run with a configuration of Redis.
     server: Option<Persistence>,
+    /// Whether the program has the name of Valkey's server.
+    pub(crate) is_in_place_of_valkey: bool,
 }
 
 /// The directives that say which files Redis writes.
@@ -55,6 +57,7 @@ impl RedisFiles {
             manifest: data.join("appendonlydir/appendonly.aof.manifest"),
             single_log: data.join("appendonly.aof"),
             server: None,
+            is_in_place_of_valkey: false,
         }
     }
 
@@ -66,7 +69,13 @@ impl RedisFiles {
         persistence: Persistence,
     ) -> RedisFiles {
         let manifest = Path::new(log_directory).join(format!("{log}.manifest"));
-        RedisFiles { dump: dump.into(), manifest, single_log: log.into(), server: Some(persistence) }
+        RedisFiles {
+            dump: dump.into(),
+            manifest,
+            single_log: log.into(),
+            server: Some(persistence),
+            is_in_place_of_valkey: false,
+        }
     }
 
     /// Returns the store of `redis-server`. Redis servers can share a directory if their `dbfilename` differs, so each
@@ -108,7 +117,7 @@ impl RedisFiles {
         Ok(present)
     }
 
-    /// Returns the maker of the node's snapshots, and gives `live` the rules of `save`. The store must be open, and no
+    /// Returns the maker of the node's snapshots, and gives `live` the directives `save` and `appendonly`. The store must be open, and no
     /// client may have written to it yet.
     pub(crate) fn keep(
         &self,
@@ -125,23 +134,25 @@ impl RedisFiles {
             load::remove_abandoned(data)?;
         }
 
-        let files = self.take_over(data, node.is_clustered(), live.now().is_store_temporary)?;
-        let rules = self.server.as_ref().map_or_else(SaveRules::of_redis, |server| server.save_rules.clone());
+        let is_temporary = live.now().is_store_temporary;
+        let (files, persistence) = self.take_over(data, node.is_clustered(), is_temporary)?.unzip();
         let Ok(()) = live.change(|server| {
-            server.save_rules = files.is_some().then_some(rules);
+            server.append_only =
+                persistence.as_ref().filter(|_| !is_temporary).map(|kept| kept.is_append_only);
+            server.save_rules = persistence.map(|kept| kept.save_rules);
             Ok::<_, Infallible>(())
         });
         Ok(Arc::new(Snapshotter::new(settings, live, files)))
     }
 
-    /// Returns the files that the node keeps, and sets aside the others that its store has loaded or written. Without a
+    /// Returns the files that the node keeps and when it writes them, and sets aside the others that its store has loaded or written. Without a
     /// configuration of Redis, it keeps files only if it finds such ones, and not in a cluster.
     fn take_over(
         &self,
         data: &Path,
         is_clustered: bool,
         is_temporary: bool,
-    ) -> Result<Option<KeptFiles>, String> {
+    ) -> Result<Option<(KeptFiles, Persistence)>, String> {
         if self.server.is_none() && known::recorded(data)?.is_empty() {
             return Ok(None);
         }
@@ -160,20 +171,21 @@ impl RedisFiles {
 
         let keeps_files = !is_clustered && (self.server.is_some() || !known.is_empty());
         let has_log = known.iter().any(|path| *path != self.dump);
-        let keeps_log = keeps_files && self.is_append_only().unwrap_or(has_log);
+        let as_found = || Persistence { is_append_only: has_log, save_rules: SaveRules::of_redis() };
+        let persistence = self.server.clone().unwrap_or_else(as_found);
 
-        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-        let manifest = keeps_log.then(|| absolute(&self.manifest));
-        let open = || KeptFiles::open(data, absolute(&self.dump), manifest, is_temporary);
-        let files = keeps_files.then(open).transpose()?;
+        let keeps_log = keeps_files && persistence.is_append_only;
+        // Beside a log, the snapshot is not what Redis would load.
+        let keeps_dump = keeps_files && (keeps_log || is_temporary || !persistence.save_rules.is_empty());
+        let files = keeps_files.then(|| KeptFiles::open(data, self, keeps_log, is_temporary)).transpose()?;
 
         for (path, is_kept) in
-            [(&self.dump, keeps_files), (&self.manifest, keeps_log), (&self.single_log, false)]
+            [(&self.dump, keeps_dump), (&self.manifest, keeps_log), (&self.single_log, false)]
         {
             if !is_kept && known.contains(&path.as_path()) {
                 outdated::set_aside(data, path)?;
             }
         }
-        Ok(files)
+        Ok(files.map(|files| (files, persistence)))
     }
 }

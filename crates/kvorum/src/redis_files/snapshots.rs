@@ -45,9 +45,9 @@ impl Snapshotter {
     /// Returns the rules for [`Snapshotter::save_by_rules`], or `None` if the node keeps no files. Append-only files are
     /// kept recent even without `save`, because backup jobs copy them.
     pub(super) fn rules(&self) -> Option<SaveRules> {
-        let has_log = self.files.as_ref()?.has_log();
-        let rules = self.live.now().save_rules.clone()?;
-        Some(if rules.is_empty() && has_log { SaveRules::of_redis() } else { rules })
+        let live = self.live.now();
+        let rules = live.save_rules.clone()?;
+        Some(if rules.is_empty() && live.append_only == Some(true) { SaveRules::of_redis() } else { rules })
     }
 
     /// Replaces the files while the node serves. If that fails, `dump.rdb` loses its name.
@@ -86,9 +86,17 @@ impl Snapshotter {
     }
 
     fn targets(&self, choice: SaveAtStop, is_final: bool) -> Targets {
-        let has_rules = self.live.now().save_rules.as_ref().is_some_and(|rules| !rules.is_empty());
-        let dump = choice == SaveAtStop::Always || choice == SaveAtStop::ByRules && has_rules;
-        Targets { dump, is_final }
+        let live = self.live.now();
+        let log = live.append_only == Some(true);
+        let has_rules = live.save_rules.as_ref().is_some_and(|rules| !rules.is_empty());
+
+        let dump = match choice {
+            SaveAtStop::Always => true,
+            // Without rules and a log, Redis would load what an earlier `SAVE` has left.
+            SaveAtStop::ByRules => has_rules || !log && self.files.as_ref().is_some_and(KeptFiles::has_dump),
+            SaveAtStop::Never => false,
+        };
+        Targets { dump, log, is_final }
     }
 
     fn replace_while_serving(&self, files: &KeptFiles, node: &Node, targets: Targets) -> Result<(), String> {

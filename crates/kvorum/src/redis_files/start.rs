@@ -62,7 +62,8 @@ impl RedisFiles {
         if let Some(store) = self.other_store_with(source, &settings.data) {
             return Err(format!(
                 "the store {} already has the data of {}, and may have newer writes. Start the server in the same way as \
-                 before; or to load the file again, move that store out of the directory",
+                 before; to run a second server, give it files of other names; or to load the file again, move that store out of \
+                 the directory",
                 store.display(),
                 source.display()
             ));
@@ -110,6 +111,14 @@ impl RedisFiles {
             _ if known::is_newer_than_record(data, source) => {
                 return Err(self.ambiguity(data, source, "someone has put back or copied"));
             }
+            // A copy that is put back with its time cannot be told from the file that the store has left.
+            _ if *source == self.dump => tracing::warn!(
+                event = "redis_data_ignored",
+                "the data comes from the store {}, which may have later writes than {}. To go back to that file, {}",
+                data.display(),
+                source.display(),
+                self.way_to_load(source)
+            ),
             _ => {}
         }
 
@@ -121,14 +130,19 @@ impl RedisFiles {
         Ok(())
     }
 
-    fn ambiguity(&self, data: &Path, file: &Path, cause: &str) -> String {
-        let load = match self.server {
+    /// Returns what an operator must do so that the next start loads `file`.
+    fn way_to_load(&self, file: &Path) -> &'static str {
+        match self.server {
             Some(_) if file == self.dump && self.is_append_only() == Some(true) => {
                 "move the store and the append-only files out of the directory"
             }
             Some(_) => "move the store out of the directory",
             None => "start with a data directory that has nothing else",
-        };
+        }
+    }
+
+    fn ambiguity(&self, data: &Path, file: &Path, cause: &str) -> String {
+        let load = self.way_to_load(file);
         format!(
             "{cause} {}, and the store {} may have other data. To load the file, {load}; to keep the data of the store, move \
              the file away",

@@ -77,9 +77,10 @@ pub(crate) struct RedisServer {
 impl RedisServer {
     /// Reads the configuration, enters its directory, opens its log file, and moves to the background if it says so.
     /// Without persistence, it also creates a temporary store. Returns the server and the sources of Kvorum's settings.
-    pub(crate) fn prepare(arguments: &[String]) -> Result<(RedisServer, Sources), String> {
+    pub(crate) fn prepare(arguments: &[String], is_valkey: bool) -> Result<(RedisServer, Sources), String> {
         let configuration = Configuration::read(arguments)?;
         let mut translation = Translation::of(&configuration)?;
+        translation.files.is_in_place_of_valkey = is_valkey;
 
         let file = RedisConf::of(&configuration);
         let has_users_in_configuration = configuration.value("aclfile")?.is_none();

@@ -119,7 +119,7 @@ fn a_dump_is_loaded_once_and_stays_unchanged() {
 
     let _server = directory.start("--save");
     assert_eq!(directory.cli("get k"), "new");
-    assert_eq!(fs::read(directory.path("dump.rdb")).unwrap(), dump);
+    assert_eq!(fs::read(directory.path("dump.rdb.outdated")).unwrap(), dump);
 }
 
 /// Regression test: unsaved changes of users outlasted a restart, so `nopass` switched `requirepass` off for good.

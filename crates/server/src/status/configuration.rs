@@ -49,10 +49,22 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
-    // Every write goes to the write-ahead log. The `durability` setting determines when that log is written and synced.
-    fixed(
+    live(
         "appendonly",
-        |shared| if shared.settings().is_store_temporary { "no".into() } else { "yes".into() },
+        |shared| if shared.settings().is_append_only() { "yes".into() } else { "no".into() },
+        |settings, text| {
+            let wanted = match text.to_ascii_lowercase().as_str() {
+                "yes" => true,
+                "no" => false,
+                _ => return Err("argument must be 'yes' or 'no'".into()),
+            };
+            if let Some(current) = &mut settings.append_only {
+                *current = wanted;
+            } else if wanted != settings.is_append_only() {
+                return Err("can't set immutable config".into());
+            }
+            Ok(None)
+        },
     ),
     live(
         "appendfsync",

@@ -222,7 +222,7 @@ fn persistence(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "rdb_current_bgsave_time_sec:{}\r\nrdb_saves:{}\r\n", seconds(saves.running), saves.saves)?;
 
     write!(out, "backup_in_progress:{}\r\n", u8::from(saves.streaming))?;
-    write!(out, "aof_enabled:{}\r\n", u8::from(!shared.settings().is_store_temporary))?;
+    write!(out, "aof_enabled:{}\r\n", u8::from(shared.settings().is_append_only()))?;
     write!(out, "aof_rewrite_in_progress:0\r\naof_last_bgrewrite_status:ok\r\n")?;
     write!(out, "durability:{}\r\n", kvorum_node::durability_name(shared.node.durability()))?;
     for (name, value) in &figures.engine {

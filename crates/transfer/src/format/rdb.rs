@@ -9,8 +9,8 @@ use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::input_limit::{self, within_memory};
 use kvorum_model::rdb::{
-    CHECKSUM, Element, Reader, TIMED_HASH_OF_VALKEY, Templates, is_of_valkey, skip_key_metadata, version_for,
-    write_length, write_string,
+    CHECKSUM, Element, Reader, TIMED_HASH_OF_VALKEY, Templates, VERSION_OF_VALKEY, is_of_valkey,
+    skip_key_metadata, version_for, write_length, write_string,
 };
 use kvorum_model::{SLOTS, slot};
 use std::collections::{BTreeSet, VecDeque};
@@ -254,10 +254,16 @@ pub(crate) fn write_index(database: u64, index: &Index, for_valkey: bool, to: &m
             );
         }
     } else {
-        bytes.push(METADATA);
-        write_string(&mut bytes, METADATA_NAME);
-        write_string(&mut bytes, &metadata_of(database, index));
+        write_metadata(METADATA_NAME, &metadata_of(database, index), &mut bytes)?;
     }
+    Ok(to.write_all(&bytes)?)
+}
+
+/// Writes a field of metadata. Servers ignore those that they do not know.
+pub(crate) fn write_metadata(name: &[u8], value: &[u8], to: &mut dyn Write) -> Result<()> {
+    let mut bytes = vec![METADATA];
+    write_string(&mut bytes, name);
+    write_string(&mut bytes, value);
     Ok(to.write_all(&bytes)?)
 }
 
@@ -268,10 +274,10 @@ pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<u16> {
     write_value(&record.value, to).map(|()| version_for(kind))
 }
 
-/// Writes a key for Valkey 9, which has its own encoding of hashes with expiring fields.
-pub(crate) fn write_record_of_valkey(record: &Record, to: &mut dyn Write) -> Result<()> {
+/// Like [`write_record`], but for Valkey, which has its own encoding of hashes with expiring fields.
+pub(crate) fn write_record_of_valkey(record: &Record, to: &mut dyn Write) -> Result<u16> {
     if record.value.earliest_field_expiry().is_none() {
-        return write_record(record, to).map(drop);
+        return write_record(record, to);
     }
 
     write_key(record, TIMED_HASH_OF_VALKEY, to)?;
@@ -288,7 +294,8 @@ pub(crate) fn write_record_of_valkey(record: &Record, to: &mut dyn Write) -> Res
         to.write_all(&bytes)?;
         bytes.clear();
         Ok(())
-    })
+    })?;
+    Ok(VERSION_OF_VALKEY)
 }
 
 /// Writes what precedes a value of the type `kind`.

@@ -6,27 +6,42 @@ use crate::data::record::{Index, Namespace, Record, describe_key};
 use crate::data::value::Value;
 use crate::error::{Error, Result, fail};
 use crate::remote::own_keys::is_own_key;
-use kvorum_model::rdb::{Element, VERSION_OF_VALKEY, Visited, is_of_valkey};
+use kvorum_model::rdb::{Element, Visited};
 use std::fs::File;
 use std::io::{BufWriter, Seek as _, Write as _};
+use std::os::unix::fs::FileExt as _;
+
+/// The first field of metadata in a file that is written for Valkey. In Valkey's own files, that is `valkey-ver`.
+const FOR_VALKEY: &[u8] = b"valkey-compatible";
+
+/// Returns whether a file is a snapshot that was written by or for Valkey.
+pub fn is_for_valkey(file: &File) -> bool {
+    // The name of the first field follows its opcode and its length.
+    let offset = rdb::HEADER.len() as u64 + 2;
+    let mut start = [0; 7];
+    file.read_exact_at(&mut start, offset).is_ok() && FOR_VALKEY.starts_with(&start)
+}
 
 /// An RDB file that is being written. Libraries and indexes must precede the keys.
 pub struct RdbWriter<'f> {
     to: BufWriter<&'f File>,
     /// The format version that the contents so far need.
     version: u16,
+    for_valkey: bool,
     selected: Option<(u16, Namespace)>,
 }
 
 impl<'f> RdbWriter<'f> {
-    /// Begins a snapshot in an empty file, which must be open for reading too. A file `for_valkey` has the format of
-    /// Valkey 9, which Redis does not read.
+    /// Begins a snapshot in an empty file, which must be open for reading too. A file `for_valkey` gets the format of
+    /// Valkey 9, which Redis does not read, if a hash field in it expires.
     pub fn new(file: &'f File, for_valkey: bool) -> Result<RdbWriter<'f>> {
         let mut to = BufWriter::with_capacity(256 << 10, file);
         to.write_all(rdb::HEADER)?;
 
-        let version = if for_valkey { VERSION_OF_VALKEY } else { 0 };
-        Ok(RdbWriter { to, version, selected: None })
+        if for_valkey {
+            rdb::write_metadata(FOR_VALKEY, b"yes", &mut to)?;
+        }
+        Ok(RdbWriter { to, version: 0, for_valkey, selected: None })
     }
 
     /// Writes the source code of a function library.
@@ -41,7 +56,7 @@ impl<'f> RdbWriter<'f> {
             name: name.into(),
             arguments: arguments.to_vec(),
         };
-        rdb::write_index(database.into(), &index, is_of_valkey(self.version), &mut self.to)
+        rdb::write_index(database.into(), &index, self.for_valkey, &mut self.to)
     }
 
     /// Writes a key, unless it is absent or belongs to a running transfer. `read` passes its elements to the function
@@ -76,10 +91,8 @@ impl<'f> RdbWriter<'f> {
         };
 
         let record = Record { namespace, key: key.to_vec(), expires_at, value };
-        if is_of_valkey(self.version) {
-            return rdb::write_record_of_valkey(&record, &mut self.to);
-        }
-        self.version = self.version.max(rdb::write_record(&record, &mut self.to)?);
+        let write = if self.for_valkey { rdb::write_record_of_valkey } else { rdb::write_record };
+        self.version = self.version.max(write(&record, &mut self.to)?);
         Ok(())
     }
 

@@ -71,7 +71,7 @@ fn a_stop_writes_the_dump_when_redis_would() {
         ("", "", true),
         ("--shutdown-on-sigterm nosave", "", false),
         ("--shutdown-on-sigint nosave", "", true),
-        ("--save", "", false),
+        ("--save --appendonly yes", "", false),
         ("", "shutdown", true),
         ("", "shutdown nosave", false),
     ] {
@@ -313,4 +313,92 @@ fn files_lose_their_names_when_the_store_is_served_without_them() {
     assert!(directory.start("--appendonly yes").stop(Signal::TERM));
     assert_eq!(directory.names_in("."), ["appendonlydir", "dump.rdb", "kvorum-data"]);
     assert_eq!(directory.names_in("appendonlydir").len(), 2);
+}
+
+/// Regression test: the snapshot of release 0.5.0 took the place of the store, which had later writes.
+#[test]
+fn a_snapshot_of_the_previous_release_does_not_replace_the_store() {
+    let directory = Directory::new();
+    assert!(directory.start("").stop(Signal::TERM));
+    let record = directory.path("kvorum-data/REDIS_FILES_SAVED");
+    let of_the_stop = fs::read(&record).unwrap();
+
+    let server = directory.start("");
+    for command in ["set k saved", "save", "set k later"] {
+        directory.cli(command);
+    }
+    drop(server);
+    // That release does not know the record, and so leaves it.
+    fs::write(record, of_the_stop).unwrap();
+
+    let _server = directory.start("");
+    assert_eq!(directory.cli("get k"), "later");
+}
+
+/// Regression test: `dump.rdb` kept its name and its old data beside a store that had newer data.
+#[test]
+fn without_rules_a_dump_is_current_after_a_stop_or_has_lost_its_name() {
+    let directory = Directory::with_dump("old");
+    assert!(directory.start("").stop(Signal::TERM));
+
+    let server = directory.start("--save");
+    directory.cli("set k new");
+    assert!(server.stop(Signal::TERM));
+    assert_eq!(directory.names_in("."), ["dump.rdb.outdated", "kvorum-data"]);
+
+    let server = directory.start("--save");
+    directory.cli("save");
+    directory.cli("set k newer");
+    assert!(server.stop(Signal::TERM));
+    assert_eq!(directory.saved_value(""), "newer");
+}
+
+/// Regression test: the reply was `OK`, but no log was written, so Redis started empty with `appendonly yes`.
+#[test]
+fn a_log_that_is_switched_on_is_written() {
+    let directory = Directory::new();
+    fs::write(directory.path("redis.conf"), "port 0\nunixsocket s\nmemory 256MiB\nloglevel nothing\n")
+        .unwrap();
+    let server = Server::start(&mut directory.command("redis-server", "redis.conf"));
+    assert_eq!(directory.cli("config get appendonly"), "appendonly\nno");
+
+    for command in ["config set appendonly yes", "config rewrite", "set k new"] {
+        assert_eq!(directory.cli(command), "OK");
+    }
+    assert!(server.stop(Signal::TERM));
+
+    assert!(fs::read_to_string(directory.path("redis.conf")).unwrap().contains("appendonly yes"));
+    fs::remove_file(directory.path("dump.rdb")).unwrap();
+    assert_eq!(directory.saved_value("--appendonly yes"), "new");
+}
+
+/// Regression test: without an earlier snapshot of Valkey, a field with a time to live got the encoding of Redis.
+#[test]
+fn the_files_of_a_valkey_server_stay_readable_for_valkey() {
+    let directory = Directory::new();
+    let options = "--port 0 --unixsocket s --memory 256MiB --loglevel nothing";
+    let server = Server::start(&mut directory.command("valkey-server", options));
+    directory.cli("hset h f v");
+    assert!(server.stop(Signal::TERM));
+    // Releases before Valkey 9 read only this header.
+    assert!(fs::read(directory.path("dump.rdb")).unwrap().starts_with(b"REDIS"));
+
+    let server = directory.start("");
+    directory.cli("hexpire h 100000 fields 1 f");
+    assert!(server.stop(Signal::TERM));
+    assert!(fs::read(directory.path("dump.rdb")).unwrap().starts_with(b"VALKEY080"));
+}
+
+/// Regression test: the files of `log2` counted as parts of `log`, so its server took them for another program's writes.
+#[test]
+fn servers_can_share_the_directory_of_their_logs() {
+    let directory = Directory::new();
+    let servers = ["log", "log2"].map(|name| {
+        directory.start(&format!(
+            "--appendonly yes --appendfilename {name} --dbfilename {name}.rdb --unixsocket {name}.s"
+        ))
+    });
+    for server in servers {
+        assert!(server.stop(Signal::TERM));
+    }
 }
