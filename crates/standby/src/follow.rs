@@ -201,6 +201,7 @@ impl Task<'_> {
             target.position.source.last_change = Some(stamp.0);
             fetcher.seen_definitions = Some(target.position.source);
         }
+        Box::pin(self.renew_users(target, members, fetcher)).await?;
         self.renew_indexes(fetcher).await?;
 
         for index in &cut.read {

@@ -64,6 +64,8 @@ pub(crate) struct Members {
     pub(crate) list: Vec<Member>,
     /// `None` for the link of a namespace.
     pub(crate) roster: Option<Roster>,
+    /// The version of this cluster's users when they were last compared with those of the source.
+    pub(crate) users_version: Option<u64>,
 }
 
 pub(crate) fn record_name(member: &str) -> String {
@@ -156,7 +158,7 @@ impl Site {
                 source: position.source,
                 fork: None,
             };
-            return Ok(Members { list: vec![member(holder.id, record)], roster: None });
+            return Ok(Members { list: vec![member(holder.id, record)], roster: None, users_version: None });
         }
 
         let roster = self.roster(holder.id).await?;
@@ -164,6 +166,6 @@ impl Site {
         for record in self.member_records(holder.id, &roster).await? {
             list.push(member(self.namespace_of(&record)?.id, record));
         }
-        Ok(Members { list, roster: Some(roster) })
+        Ok(Members { list, roster: Some(roster), users_version: None })
     }
 }

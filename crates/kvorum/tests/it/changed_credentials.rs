@@ -227,3 +227,16 @@ fn a_token_stays_revoked_when_a_former_password_returns_to_the_settings() {
     }
     assert_eq!(http(node.http, "GET /v1/status", &[&authorization], b"").status, 401);
 }
+
+/// Regression test: until the node had its users, these routes needed no password.
+#[test]
+fn a_node_that_waits_for_its_password_does_not_show_its_state() {
+    let cluster = Cluster::new(3);
+    let file = cluster.data(0).with_extension("acl");
+    std::fs::write(&file, "user default on >secret ~* +@all").unwrap();
+    let flags = [format!("--peers={}", cluster.list()), format!("--users-file={}", file.display())];
+    let node = cluster.start_with(0, &[&flags[0], &flags[1]]);
+
+    assert_eq!(http(node.http, "GET /healthz", &[], b"").status, 200);
+    assert_eq!(http(node.http, "GET /v1/status", &[], b"").status, 503);
+}

@@ -9,6 +9,7 @@ mod live_source;
 mod resume;
 mod secrets;
 mod snapshots;
+mod standby_users;
 mod unusual_files;
 
 use crate::process::{Client, Node, Reply, encode};

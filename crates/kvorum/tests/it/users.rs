@@ -296,3 +296,26 @@ fn clearing_the_password_with_config_set_logs_a_warning() {
     node.signal("TERM");
     log.wait_for(&["clients need no password", "CONFIG SET"]);
 }
+
+/// Regression test: the saved line of `default` brought back the former password, and revoked the configured one.
+#[test]
+fn loading_the_users_does_not_undo_a_change_of_requirepass() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users.acl");
+    std::fs::write(&file, "").unwrap();
+    let start = |password| {
+        let flags = ["--users-file", file.to_str().unwrap(), "--requirepass", password];
+        let node = Node::start(&folder.path().join("data"), &flags);
+        let mut client = node.connect();
+        ok(&mut client, &format!("AUTH {password}"));
+        (node, client)
+    };
+
+    let (node, mut client) = start("old");
+    ok(&mut client, "ACL SAVE");
+    node.kill();
+
+    let (_node, mut client) = start("new");
+    assert!(error(&mut client, "ACL LOAD").contains("lacks the password in `requirepass`"));
+    assert!(error(&mut client, "AUTH old").starts_with("WRONGPASS"));
+}

@@ -162,6 +162,12 @@ impl Draft<'_> {
         self.origin_of_default.file = Some(hash_of_file(users));
     }
 
+    /// Fails if `default` lacks the password with this hash. Either of the two may be the one that was meant to be revoked.
+    fn check_default_has(&self, password: &str) -> Result<(), String> {
+        let lacks_it = self.default.as_ref().is_some_and(|line| line.on && !line.has_password_hash(password));
+        if lacks_it { Err(TWO_PASSWORDS.to_owned()) } else { Ok(()) }
+    }
+
     /// Returns the rows that differ from the stored ones.
     fn rows(&self) -> Rows {
         let default = (Bytes::from_static(DEFAULT), self.default.as_ref().map(User::text));
@@ -188,11 +194,22 @@ pub(crate) fn changed_users(table: &UserTable, rows: &Rows) -> Rows {
     changed
 }
 
-/// Returns the changes of `ACL LOAD`, which replaces all users with those of a file.
-pub(crate) fn rows_of_load(table: &UserTable, users: &FileUsers) -> Rows {
+/// Returns the changes of `ACL LOAD`, which replaces all users with those of a file. Fails if that would revoke the
+/// `requirepass` with the hash `password`, because the file may have the one that it has replaced.
+pub(crate) fn rows_of_load(
+    table: &UserTable,
+    users: &FileUsers,
+    password: Option<&str>,
+) -> Result<Rows, String> {
     let mut draft = Draft::of(table);
     draft.load(users, |_| true);
-    draft.rows()
+
+    if let Some(password) = password
+        && table.stored(DEFAULT).is_none_or(|stored| stored.has_password_hash(password))
+    {
+        draft.check_default_has(password)?;
+    }
+    Ok(draft.rows())
 }
 
 /// Returns the changes that mark the users which `ACL SAVE` has written as those of the file, so that no node takes the
@@ -289,27 +306,25 @@ impl Configured {
             Step::Apply | Step::Verify => {}
         }
 
-        // Release 0.5.0 noted only in the node's record which users come from the file.
-        let former = reader.record.as_ref().filter(|_| applied.is_none());
+        // A user lacks the mark of the file if release 0.5.0 has stored it, or if it has been deleted and created again.
+        let former = reader.record.as_ref();
         let is_recorded =
             |name: &Bytes| former.is_some_and(|former| former.users.contains_key(&Text(name.clone())));
         draft.load(users, |name| table.origin(name).is_from_file || is_recorded(name));
 
         let changed = changed_users(table, &draft.rows());
-        let is_first_file = applied.is_none() && changed.keys().all(|name| table.stored(&name.0).is_none());
+        // Release 0.5.0 does not note its file, so until the upgrade is finalized, any stored user may come from one.
+        let has_had_no_file = applied.is_none()
+            && (reader.may_store_open_default || table.names().iter().all(|name| name == DEFAULT));
+        let is_first_file = has_had_no_file && changed.keys().all(|name| table.stored(&name.0).is_none());
         if step == Step::Verify && !changed.is_empty() && !is_first_file {
             return Err(OTHER_FILE.to_owned());
         }
 
-        // Either of the two passwords may be the one that was meant to be revoked.
-        if let (Some(password), Some(line)) = (&self.password, &draft.default)
-            && changed.contains_key(&Text::of(DEFAULT))
-            && line.on
-            && !line.has_password_hash(password)
-        {
-            return Err(TWO_PASSWORDS.to_owned());
+        match &self.password {
+            Some(password) if changed.contains_key(&Text::of(DEFAULT)) => draft.check_default_has(password),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     fn add_password(&self, draft: &mut Draft<'_>, reader: &Reader) -> Result<(), String> {

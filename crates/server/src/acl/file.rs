@@ -91,6 +91,15 @@ fn parse_user<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String>
     let rules =
         merge_selectors(words).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;
 
+    // Release 0.5.0 added such rules up, and Valkey lets the last one count. A file does not say which is meant.
+    let outside_selectors = rules.iter().filter(|rule| !rule.starts_with(b"(")).map(|rule| &rule[..]);
+    let mut selectors = rules.iter().filter_map(|rule| rule.strip_prefix(b"("));
+    if repeats_databases(outside_selectors)
+        || selectors.any(|rules| repeats_databases(super::user::words(rules)))
+    {
+        return Err("The rule db= comes twice: list all namespaces in one, as in db=0,1".to_owned());
+    }
+
     let mut user = User::default();
     for (number, rule) in (1..).zip(&rules) {
         user.apply(rule).map_err(|why| match why {
@@ -100,6 +109,10 @@ fn parse_user<'w>(words: impl Iterator<Item = &'w [u8]>) -> Result<User, String>
         })?;
     }
     Ok(user)
+}
+
+fn repeats_databases<'r>(rules: impl Iterator<Item = &'r [u8]>) -> bool {
+    rules.filter(|rule| rule.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"db="))).count() > 1
 }
 
 /// Writes all users. The file is replaced atomically and durably, and only its owner may read it.

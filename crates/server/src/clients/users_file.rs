@@ -50,7 +50,15 @@ pub(crate) async fn load(shared: &Shared, path: &Path) -> Result<(), String> {
     let _configuring = shared.acl.configuring.lock().await;
     let users = read(path).await?;
 
-    let replace = |table: &UserTable| Ok((configured::rows_of_load(table, &users), ()));
+    // With a configuration of Redis, the file overrides `requirepass`.
+    let settings = shared.settings();
+    let requirepass = settings.requirepass.as_ref().filter(|_| !settings.starts_with_configured_users);
+    let password = requirepass.map(|password| hash(password.as_bytes()));
+
+    let replace = |table: &UserTable| {
+        let rows = configured::rows_of_load(table, &users, password.as_deref());
+        Ok((rows.map_err(ErrorReply::new)?, ()))
+    };
     change(shared, replace).await.map_err(|error| error.text().to_owned())?;
 
     update_record(shared, |record| record.note_file(&users)).await;

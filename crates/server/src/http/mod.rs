@@ -195,9 +195,12 @@ fn protocol() -> http1::Builder {
 /// credentials in its settings are still to be applied. The routes that show the state of a node that cannot reach its
 /// cluster do not wait.
 async fn wait_for_users(shared: &Shared, path: &str) -> Result<(), ShortResponse> {
-    let shows_state = probes::PATHS.contains(&path)
-        || matches!(path, "/" | "/v1/status" | "/v1/cluster")
-        || path.starts_with("/console");
+    // A node that is open only because it lacks its credentials so far must not describe the cluster to anyone.
+    let lacks_password = shared.acl.is_awaited() && shared.acl.table().is_open(&shared.settings());
+    let shows_state = match path {
+        "/metrics" | "/v1/status" | "/v1/cluster" => !lacks_password,
+        _ => path == "/" || probes::PATHS.contains(&path) || path.starts_with("/console"),
+    };
 
     // A new node that cannot reach its cluster never gets users, and must still be told that it may stop.
     let has_no_cluster = !shared.node.started_with_users() && !shared.node.reaches_majority();

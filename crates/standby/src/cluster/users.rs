@@ -1,6 +1,6 @@
 //! Gives a standby cluster the users of its source, except where that could lock its own administrators out.
 
-use crate::members::Roster;
+use crate::members::{Members, Roster};
 use crate::messages::to_json;
 use crate::peer::Peer;
 use crate::site::{Result, Site, UserRules, failure, text_of};
@@ -80,6 +80,28 @@ impl Task<'_> {
             .chain(self.link().administrator.clone())
             .chain(login_user)
             .collect())
+    }
+
+    /// Copies the users again if they have changed here. An edit of this cluster's users file applies all its lines, which
+    /// may have passwords that the source has revoked.
+    pub(crate) async fn renew_users(
+        &self,
+        target: &mut Target<'_>,
+        members: &mut Members,
+        peer: &mut Peer<'_>,
+    ) -> Result<()> {
+        let version = Some(self.site.node.users().version);
+        let Some(roster) = members.roster.as_mut().filter(|_| members.users_version != version) else {
+            return Ok(());
+        };
+
+        let before = roster.clone();
+        self.copy_users(target, roster, peer).await?;
+        if *roster != before {
+            target.commit(vec![roster.write()]).await?;
+        }
+        members.users_version = version;
+        Ok(())
     }
 
     /// Copies the users, or notes in the roster why that is not possible. The caller stores the roster.

@@ -185,3 +185,37 @@ fn a_node_without_a_password_does_not_open_the_nodes_of_an_earlier_release() {
     cluster.read(&mut node, "", "user app on >1").unwrap();
     assert!(UserTable::of(&cluster.0).default_follows_settings());
 }
+
+/// Regression test: only the users with the mark of the file were deleted.
+#[test]
+fn a_user_that_was_created_again_is_deleted_with_its_line() {
+    let mut cluster = Cluster::default();
+    let mut node = new_node();
+    cluster.read(&mut node, "secret", "user app on >1").unwrap();
+    cluster.store(Rows::from([(Text::of(b"app"), None)]));
+    cluster.set("user app on >1");
+
+    cluster.read(&mut node, "secret", "").unwrap();
+    assert_eq!(cluster.accepted("app:1 secret"), "secret");
+}
+
+/// Regression test: the file of the new node counted as the cluster's first one, and brought a deleted user back.
+#[test]
+fn a_new_node_adds_no_users_to_those_of_an_earlier_release() {
+    let mut cluster = Cluster::default();
+    cluster.set("user app on >1");
+
+    let mut node = Reader { may_store_open_default: false, ..new_node() };
+    assert_eq!(cluster.read(&mut node, "", "user app on >1\nuser deleted on >1").unwrap_err(), OTHER_FILE);
+    cluster.read(&mut node, "", "user app on >1").unwrap();
+}
+
+/// Regression test: such a file had other rules after the upgrade, so it was applied like an edited one.
+#[test]
+fn a_file_cannot_repeat_the_rule_for_namespaces() {
+    for rules in ["db=0 +get DB=1", "(db=0 db=1)"] {
+        let error = parse(format!("user app {rules}").as_bytes(), "").unwrap_err();
+        assert!(error.contains("as in db=0,1"), "{error}");
+    }
+    parse(b"user app db=0 (db=1) (db=2,3)", "").unwrap();
+}
