@@ -121,7 +121,7 @@ impl Task<'_> {
 
     /// Returns the members (replicated namespaces) that both clusters had at the fork, which is their last common state
     /// before `successor` was promoted. Also returns `Divergence::Writes` if the libraries have changed since, or if
-    /// this cluster is superseded and a member created since has keys. Fails with `HISTORYGONE` if a member's state at
+    /// this cluster is superseded and a member that the successor lacks has keys. Fails with `HISTORYGONE` if a member's state at
     /// the fork is unknown.
     pub(crate) async fn forked_members_of_cluster(
         &self,
@@ -146,7 +146,10 @@ impl Task<'_> {
         }
 
         let mut has_diverged = self.site.node.libraries(|all| all.version) != roster.fork_libraries;
-        for member in self.members_after_fork(&roster) {
+        // A cache that was about to become a member would be emptied when it becomes one of the successor.
+        let waiting = self.site.namespaces().lacking_history_for_cluster();
+        let waiting = waiting.into_iter().filter(|info| !info.settings.eviction.is_off());
+        for member in self.members_after_fork(&roster).into_iter().chain(waiting) {
             // After the fence, no write of a client can still add a key.
             self.fence(&member).await?;
             // A cluster that is being rewound serves no reads, and discards these keys in any case.

@@ -8,6 +8,7 @@ use crate::site::{Result, Site, failure};
 use crate::target::{Write, internal_key};
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Link, Point};
+use kvorum_catalog::version::Feature;
 use kvorum_history::{Position, Stamp};
 use kvorum_model::{Code, ErrorReply};
 use kvorum_node::{NamespaceId, NamespaceInfo, ReplyMemory};
@@ -83,6 +84,7 @@ impl Site {
             Request::Describe { .. } => Ok(to_json(&Description {
                 history: self.cluster_point(),
                 link: Link { covers_cluster: true, ..Link::default() },
+                follows_caches: self.node.has_feature(Feature::WholeStandbys),
                 ..Description::default()
             })),
             Request::Catalog { closes: false } => Ok(to_json(&self.catalog(Stamp::default()))),

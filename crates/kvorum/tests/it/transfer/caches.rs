@@ -51,3 +51,14 @@ fn a_switch_that_leaves_keys_behind_needs_a_flag() {
     east.expect("standby switch --dry-run", 0, "a switch would be refused");
     east.switch_to(&mut west, " --force");
 }
+
+/// Regression test: the first copy left the namespace out, so a promotion right after it lost the keys on both sides.
+#[test]
+fn volatile_lru_is_part_of_the_first_copy() {
+    let (mut east, west) = (Rig::new(), Rig::new());
+    east.execute("CONFIG SET maxmemory-policy volatile-lru; SET balance 100");
+    east.expect(&format!("standby add redis://{}", west.address), 0, "");
+
+    // Only namespaces with a history are copied.
+    assert!(matches!(east.call("CHANGES $"), Reply::Array(_)));
+}
