@@ -169,8 +169,9 @@ fn detect(file: &InputFile, named: Option<Format>, table: &TableOptions) -> Resu
         ([b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..], _) => {
             fail!("this is a workbook or a ZIP archive: save it as CSV, or unpack it")
         }
+        // An export that has failed leaves nothing. Only a log can be complete and empty.
+        ([], _) if named != Some(Format::Aof) => fail!("the input is empty"),
         (_, Some(format)) => format,
-        ([], _) => fail!("the input is empty"),
         _ if rdb::is_rdb(start) => Format::Rdb,
         ([b'{' | b'[', ..], _) => Format::JsonLines,
         _ if table.key.is_some() => Format::Csv,

@@ -93,6 +93,8 @@ fn a_truncated_export_is_refused() {
         rig.write(name, part);
         rig.expect(&format!("import {name}"), 1, "the export is truncated");
     }
+    rig.write("none.jsonl", "");
+    rig.expect("import none.jsonl", 1, "the input is empty");
     assert_eq!(rig.call("DBSIZE"), Reply::Integer(0));
 
     // Release 0.5.0 wrote only the lines of the keys.
