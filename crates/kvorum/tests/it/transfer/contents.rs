@@ -174,7 +174,7 @@ fn a_migration_has_everything() {
         let mut migration = migration.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
 
         until("the copy has begun", || target.call("EXISTS price") == Reply::Integer(1));
-        let switched = run(&mut target.command("migrate --switch"));
+        let switched = run(&mut target.command("migrate --switch --leave-open"));
         _ = migration.kill();
         migration.wait().unwrap();
         assert!(switched.status.success(), "{switched:?}");

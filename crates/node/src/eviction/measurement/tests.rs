@@ -184,7 +184,7 @@ fn several_oversized_keys_are_evicted_alone() {
     let (mut node, _) = cache(1, Eviction::AllKeysLru, 1 << 30);
     (0..450).for_each(|key| _ = node.call(&format!("SET {key} {}", "v".repeat(1_000))));
     for key in ["first", "second"] {
-        assert_eq!(node.call(&format!("SET {key} {}", "v".repeat(1_100_000))), Reply::Ok);
+        assert_eq!(node.call(&format!("SET {key} {}", "v".repeat(1 << 20))), Reply::Ok);
         node.node.run_background().unwrap();
     }
     limit(&node, Eviction::AllKeysLru, 1 << 20);

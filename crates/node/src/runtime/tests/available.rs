@@ -182,9 +182,9 @@ fn commands_of_the_redis_protocol_reach_all_replicas() {
         assert_eq!(replies, ["NOREPLICAS Not Enough Replicas: 3 must answer, 2 can"]);
         // This write is stored on two of three replicas. It must not fail with `NOREPLICAS`, which clients
         // retry.
-        let replies = execute(world.node(2), made.id, asked(3, 3), &["SET half 1"]).await;
+        let replies = execute(world.node(2), NamespaceId::ENTITY, asked(3, 3), &["SET half 1"]).await;
         assert!(replies[0].starts_with("UNKNOWN "), "{replies:?}");
-        assert_eq!(execute(world.node(2), made.id, asked(2, 3), &["GET half"]).await, ["1"]);
+        assert_eq!(execute(world.node(2), NamespaceId::ENTITY, asked(2, 3), &["GET half"]).await, ["1"]);
         assert_eq!(
             execute(world.node(2), made.id, asked(2, 3), &["GET b", "DEL b", "GET b"]).await,
             ["3", "1", "nil"]
