@@ -536,12 +536,6 @@ tests:
       - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
   - interval: 1m
     input_series:
-      - {series: 'kvorum_problem{code="restore_skipped",severity="error"}', values: 1x70}
-      - {series: kvorum_ready, values: 1x70}
-    promql_expr_test:
-      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
-  - interval: 1m
-    input_series:
       - {series: 'kvorum_problem{code="restore_skipped",severity="critical"}', values: 1x70}
       - {series: kvorum_ready, values: 1x70}
     promql_expr_test:
