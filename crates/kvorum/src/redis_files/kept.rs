@@ -6,6 +6,7 @@ use super::{RedisFiles, known, outdated};
 use kvorum_transfer::is_for_valkey;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// What a snapshot is for.
 #[derive(Debug, Clone, Copy)]
@@ -22,6 +23,8 @@ pub(super) struct KeptFiles {
     data: PathBuf,
     dump: PathBuf,
     log: AppendOnlyFiles,
+    /// The value of `appendonly` that the files are prepared for.
+    keeps_log: AtomicBool,
     /// Whether the way back leads to Valkey.
     is_of_valkey: bool,
     /// Whether the store is discarded, so that even an old snapshot is the best that the next start gets.
@@ -45,14 +48,21 @@ impl KeptFiles {
         let is_of_valkey = places.is_in_place_of_valkey
             || snapshots.any(|path| File::open(path).is_ok_and(|file| is_for_valkey(&file)));
 
-        let files = KeptFiles { data: data.to_owned(), dump, log, is_of_valkey, is_temporary };
+        let files = KeptFiles {
+            data: data.to_owned(),
+            dump,
+            log,
+            keeps_log: keeps_log.into(),
+            is_of_valkey,
+            is_temporary,
+        };
         // Servers with temporary stores can share the directory, so a partial file may be that of another one.
         if !is_temporary {
             for path in [files.log.partial_path(), files.partial_path()] {
                 _ = fs::remove_file(path);
             }
         }
-        files.mark_behind(keeps_log).map(|()| files)
+        files.mark_behind().map(|()| files)
     }
 
     pub(super) fn dump(&self) -> &Path {
@@ -64,6 +74,26 @@ impl KeptFiles {
         !self.is_temporary && self.dump.exists() && known::is_known(&self.data, &self.dump) == Ok(true)
     }
 
+    /// Follows a change of `appendonly`. As in Redis, switching it on gives up the log of an earlier server.
+    pub(super) fn switch_log(&self, keeps_log: bool) -> Result<(), String> {
+        if self.keeps_log.load(Relaxed) == keeps_log {
+            return Ok(());
+        }
+
+        let manifest = &self.log.manifest;
+        if keeps_log {
+            if manifest.exists() {
+                known::adopt(&self.data, manifest)?;
+            }
+            self.log.mark_behind()?;
+        } else {
+            // Redis reads the manifest even without `appendonly`, and would stop at the mark.
+            outdated::set_aside(&self.data, manifest)?;
+        }
+        self.keeps_log.store(keeps_log, Relaxed);
+        Ok(())
+    }
+
     /// Replaces the files with the snapshot that `write` puts into an empty file. Its second argument says whether that
     /// is for Valkey.
     pub(super) fn replace(
@@ -71,19 +101,22 @@ impl KeptFiles {
         targets: Targets,
         write: impl FnOnce(&File, bool) -> Result<(), String>,
     ) -> Result<(), String> {
+        self.switch_log(targets.log)?;
         if !targets.dump && !targets.log {
             return Ok(());
         }
 
-        // A `SHUTDOWN` may have completed the files before the last writes, and a log that was switched on has no files yet.
-        self.mark_behind(targets.log)?;
+        // A `SHUTDOWN` may have completed the files before the last writes.
+        if targets.is_final {
+            self.mark_behind()?;
+        }
         let snapshot = PartialFile::create(&self.partial_path(), &self.dump)?;
         write(&snapshot.file, self.is_of_valkey)?;
 
         let installed = self.install(snapshot, targets);
         // After a failed `SHUTDOWN`, the store takes writes again.
         if installed.is_err() && targets.is_final {
-            self.mark_behind(targets.log)?;
+            self.mark_behind()?;
         }
         installed
     }
@@ -114,9 +147,9 @@ impl KeptFiles {
     }
 
     /// Records that the store may have writes that the files lack.
-    fn mark_behind(&self, keeps_log: bool) -> Result<(), String> {
+    fn mark_behind(&self) -> Result<(), String> {
         known::revoke_saved(&self.data)?;
-        if keeps_log { self.log.mark_behind() } else { Ok(()) }
+        if self.keeps_log.load(Relaxed) { self.log.mark_behind() } else { Ok(()) }
     }
 
     fn partial_path(&self) -> PathBuf {

@@ -47,6 +47,13 @@ pub(super) fn record(data: &Path, files: &[&Path]) -> Result<(), String> {
     write_lines(&data.join(RECORD), &fingerprints?)
 }
 
+/// Makes a file of another program known, so that it may be replaced.
+pub(super) fn adopt(data: &Path, file: &Path) -> Result<(), String> {
+    let mut fingerprints = recorded(data)?;
+    fingerprints.push(fingerprint(file)?);
+    write_lines(&data.join(RECORD), &fingerprints)
+}
+
 /// Records that these files have all data of the store. This must be revoked before the store takes another write.
 pub(super) fn record_saved(data: &Path, files: &[&Path]) -> Result<(), String> {
     let line = |path: &&Path| Ok(format!("{} {}", fingerprint(path)?, name_of(path).display()));

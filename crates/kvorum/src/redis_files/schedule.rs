@@ -57,6 +57,11 @@ fn run(snapshotter: &Snapshotter, node: &Node, stopped: &Receiver<()>) {
     let mut pause = CHECK_EVERY;
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = CHECK_EVERY;
+        if let Err(error) = snapshotter.follow_append_only() {
+            tracing::error!(event = "snapshot_failed", "cannot apply appendonly: {error}");
+            pause = RETRY_AFTER;
+        }
+
         let stats = node.save_stats();
         if !snapshotter.rules().is_some_and(|rules| rules.is_due(since(stats.last_ms), stats.changes)) {
             continue;

@@ -50,6 +50,13 @@ impl Snapshotter {
         Some(if rules.is_empty() && live.append_only == Some(true) { SaveRules::of_redis() } else { rules })
     }
 
+    /// Prepares the files for the present value of `appendonly`, so that a kill leaves no log that passes for current.
+    pub(super) fn follow_append_only(&self) -> Result<(), String> {
+        let Some(files) = &self.files else { return Ok(()) };
+        let _turn = self.take_turn();
+        files.switch_log(self.live.now().append_only == Some(true))
+    }
+
     /// Replaces the files while the node serves. If that fails, `dump.rdb` loses its name.
     pub(super) fn save_by_rules(&self, node: &Node) -> Result<(), String> {
         let Some(files) = &self.files else { return Ok(()) };

@@ -402,3 +402,28 @@ fn servers_can_share_the_directory_of_their_logs() {
         assert!(server.stop(Signal::TERM));
     }
 }
+
+/// Regression tests: an old log of Redis made every snapshot fail once `appendonly` was on, and after that was off again,
+/// the mark in the manifest kept Redis from starting.
+#[test]
+fn the_log_follows_appendonly_while_the_server_runs() {
+    let directory = Directory::new();
+    fs::create_dir(directory.path("appendonlydir")).unwrap();
+    fs::write(directory.path(MANIFEST), "file appendonly.aof.1.incr.aof seq 1 type i\n").unwrap();
+    fs::write(directory.path("appendonlydir/appendonly.aof.1.incr.aof"), encode(&["SET", "k", "old"]))
+        .unwrap();
+
+    let server = directory.start("");
+    directory.cli("config set appendonly yes");
+    assert_eq!(directory.cli("save"), "OK");
+
+    directory.cli("config set appendonly no");
+    until("the log has lost its name", || !directory.path(MANIFEST).exists());
+    directory.cli("config set appendonly yes");
+    until("the log is marked", || directory.path(MANIFEST).exists());
+    directory.without_store().assert_refused("--appendonly yes", "lacks the latest writes");
+
+    directory.cli("config set appendonly no");
+    assert!(server.stop(Signal::TERM));
+    assert!(!directory.path(MANIFEST).exists());
+}
