@@ -14,6 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const NOT_PERMITTED: &str = "the login of the standby lacks the permission +standby|users";
 
+/// The number of copied users beyond which the deleted ones are forgotten. It is twice the limit of a cluster's users.
+const LISTED_USERS_MAX: usize = 2_000;
+
 /// The reply to `STANDBY USERS`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct UserList {
@@ -139,7 +142,10 @@ impl Task<'_> {
         let changed = if rows.is_empty() { Ok(()) } else { self.site.server.change_users(rows).await };
         match changed {
             Ok(()) => {
-                roster.users.retain(|name| source.rules.contains_key(name));
+                // Deleted users stay listed, because this cluster's users file may bring them back.
+                if roster.users.len() > LISTED_USERS_MAX {
+                    roster.users.retain(|name| source.rules.contains_key(name));
+                }
                 roster.users_error = None;
             }
             Err(error) if error.is_temporary() => return Err(error),
