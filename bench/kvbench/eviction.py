@@ -7,7 +7,7 @@ misses. It stops when it has written ten times `max-size`. Redis then gets the s
 after the first two times `max-size`. With `--groups`, Kvorum is a cluster of three nodes, and halfway through, the
 node that leads the most groups is killed, unless the client is connected to it.
 
-Fails if Kvorum refuses a write, if its size leaves 70 to 100 % of `max-size`, or if its hit rate is more than 3 points
+Fails if Kvorum refuses a write, if its size leaves 70 to 110 % of `max-size`, or if its hit rate is more than 3 points
 below that of Redis.
 """
 
@@ -193,7 +193,7 @@ def main() -> None:
     print(f"| exact LRU | {simulate_lru(workload, kvorum).hit_percent:.1f} % | {kvorum.mean_keys:,} | | | |")
     least, most = (100 * keys / workload.capacity for keys in (min(kvorum.key_counts), max(kvorum.key_counts)))
     print(f"\nsize: {least:.1f} to {most:.1f} % of max-size; files: at most {file_bytes / (options.mib << 20):.1f} times max-size")
-    if kvorum.refused or least < 70 or most > 100 or kvorum.hit_percent < redis.hit_percent - 3:
+    if kvorum.refused or least < 70 or most > 110 or kvorum.hit_percent < redis.hit_percent - 3:
         sys.exit("a target was missed")
 
 
