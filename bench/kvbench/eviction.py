@@ -35,7 +35,7 @@ WRITTEN, WARM_UP = 10, 2
 # The number of times that the size is sampled while `max-size` is written once.
 SAMPLES_PER_TURNOVER = 25
 # What Kvorum counts for a key of this benchmark beside its value.
-ENTRY_OVERHEAD_BYTES = len("key:00000000") + 17
+ENTRY_OVERHEAD_BYTES = len("key:00000000") + 17 + 2
 
 
 @dataclass
