@@ -160,14 +160,17 @@ mod tests {
 
     #[test]
     fn a_moment_has_the_definition_that_the_next_flush_has_dropped() {
-        let (first, second, present) = (index("i", "first"), index("i", "second"), index("i", "present"));
+        let first = index("i", "first");
+        let second = index("i", "second");
+        let present = index("i", "present");
         let flushed = FlushedIndexes::default().with(&first, 10, 0, 0).with(&second, 20, 0, 0);
         assert_eq!([9, 10, 20].map(|stamp| flushed.restored(&present, stamp)), [first, second, present]);
     }
 
     #[test]
     fn flushed_indexes_stay_within_their_limits() {
-        let (small, large) = (index("small", "x"), index("large", &"x".repeat(NAMESPACE_BYTES_MAX - 20)));
+        let small = index("small", "x");
+        let large = index("large", &"x".repeat(NAMESPACE_BYTES_MAX - 20));
         let once = FlushedIndexes::default().with(&small, 10, 0, 0);
         assert_eq!(once.with(&small, 20, 0, 0).bytes(), small.bytes());
         assert_eq!(once.with(&large, 20, 0, 0).restored(&Indexes::default(), 0), large);

@@ -28,7 +28,7 @@ const BYTES_AT_ONCE: usize = 1 << 20;
 /// How long one round of the repair loop copies entries, before hints and anti-entropy get their turn.
 const COPY_TIME: Duration = Duration::from_secs(1);
 
-/// The repair loop's own state of the changes.
+/// How far this node has got with each change of a replication factor. Only the repair loop uses it.
 #[derive(Default)]
 pub(super) struct FollowedChanges {
     by_namespace: BTreeMap<u16, FollowedChange>,

@@ -23,7 +23,7 @@ pub(super) struct KeptFiles {
     data: PathBuf,
     dump: PathBuf,
     log: AppendOnlyFiles,
-    /// The value of `appendonly` that the files are prepared for.
+    /// Whether the append-only files are in use. It follows the setting `appendonly` through `switch_log`.
     keeps_log: AtomicBool,
     /// Whether the way back leads to Valkey.
     is_of_valkey: bool,

@@ -6,7 +6,8 @@ use crate::rig::Rig;
 /// Regression test: the keys were absent after a switch, and had their old values again after the switch back.
 #[test]
 fn volatile_lru_is_replicated() {
-    let (mut east, mut west) = (Rig::new(), Rig::new());
+    let mut east = Rig::new();
+    let mut west = Rig::new();
     east.execute("CONFIG SET maxmemory-policy volatile-lru; SET balance 100");
     east.link(&west, None);
     east.execute("NAMESPACE CREATE later eviction volatile-lru; SELECT later; SET balance 7");
@@ -23,7 +24,8 @@ fn volatile_lru_is_replicated() {
 
 #[test]
 fn a_standby_gets_the_evictions_of_its_source_and_evicts_after_a_switch() {
-    let (mut east, mut west) = (Rig::new(), Rig::new());
+    let mut east = Rig::new();
+    let mut west = Rig::new();
     east.link(&west, None);
     east.execute("CONFIG SET maxmemory 1mb maxmemory-policy volatile-lru; SET lasting 1");
 
@@ -43,7 +45,8 @@ fn a_standby_gets_the_evictions_of_its_source_and_evicts_after_a_switch() {
 
 #[test]
 fn a_switch_that_leaves_keys_behind_needs_a_flag() {
-    let (mut east, mut west) = (Rig::new(), Rig::new());
+    let mut east = Rig::new();
+    let mut west = Rig::new();
     east.execute("SELECT entity; SET cart 1");
     east.link(&west, None);
 
@@ -55,7 +58,8 @@ fn a_switch_that_leaves_keys_behind_needs_a_flag() {
 /// Regression test: the first copy left the namespace out, so a promotion right after it lost the keys on both sides.
 #[test]
 fn volatile_lru_is_part_of_the_first_copy() {
-    let (mut east, west) = (Rig::new(), Rig::new());
+    let mut east = Rig::new();
+    let west = Rig::new();
     east.execute("CONFIG SET maxmemory-policy volatile-lru; SET balance 100");
     east.expect(&format!("standby add redis://{}", west.address), 0, "");
 

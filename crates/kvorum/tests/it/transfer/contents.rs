@@ -24,7 +24,7 @@ enum Tool {
 }
 
 impl Tool {
-    /// Returns what the manual says that the tool does not copy.
+    /// Returns the kinds of state that the tool does not copy, according to the manual.
     fn leaves_out(self) -> &'static [Content] {
         use Content::{History, RequestIds, Settings};
         match self {

@@ -7,7 +7,8 @@ use kvorum_testkit::until;
 /// Regression test: a revoked password or a deleted user that the standby's own users file had brought back stayed.
 #[test]
 fn a_standby_undoes_its_own_changes_to_the_users_of_its_source() {
-    let (mut east, mut west) = (Rig::new(), Rig::new());
+    let mut east = Rig::new();
+    let mut west = Rig::new();
     east.execute("ACL SETUSER app on >new");
     east.link(&west, None);
 
