@@ -13,6 +13,18 @@ const QUEUED_MAX = 9998;
 
 export const connection = shared({ transaction: /** @type {Transaction | null} */ (null) });
 
+/** A new object for each successful `SELECT`. */
+let selection = { namespace: "0" };
+
+/** Returns a function that names the namespace of a line when its turn comes. Only an earlier line can change that
+ * namespace meanwhile, and not the URL.
+ * @param {string} shown the namespace at which the line was typed
+ */
+export function bindNamespace(shown) {
+  const earlier = selection;
+  return () => connection.get().transaction?.namespace ?? (selection === earlier ? shown : selection.namespace);
+}
+
 /** @param {string} error */
 const refusal = (error) => ({ error });
 
@@ -56,6 +68,7 @@ async function select(words) {
   if (words.length !== 2 || typeof name !== "string") return refusal("ERR SELECT takes the number or name of a namespace");
   // An empty request fails if there is no such namespace, and a locked console may send it.
   await run(name, []);
+  selection = { namespace: name };
   replace(link("prompt", { ns: name === "0" ? null : name }));
   return "OK";
 }

@@ -1,7 +1,7 @@
 // A prompt for any command, with completion and syntax hints.
 import { get, textOf } from "./api.js";
 import { raw, wrapped } from "./bytes.js";
-import { abortTransaction, call, connection } from "./connection.js";
+import { abortTransaction, bindNamespace, call, connection } from "./connection.js";
 import { useLive } from "./live.js";
 import { lossOf } from "./losses.js";
 import { Confirmation, focused } from "./parts.js";
@@ -194,8 +194,9 @@ export function Prompt({ params }) {
     place.current = lines.length;
     type("");
     // One line at a time, as on a connection: a SELECT decides where the next line goes.
+    const namespaceOfLine = bindNamespace(currentNamespace());
     running = running.then(async () => {
-      const namespace = currentNamespace();
+      const namespace = namespaceOfLine();
       if (await confirm(namespace, line)) return add(await execute(namespace, line, commands));
       last += 1;
       add({ id: last, namespace, line, reply: undefined, trouble: "Not sent." });
