@@ -155,7 +155,7 @@ function One({ namespace, status, params, onChange }) {
     ${isUnlocked && html`<p class="buttons"><button type="button" class="danger" onClick=${() => drop(true)}>Drop …</button></p>`}
     ${
       isDropped &&
-      html`<${Confirmation} title=${`Drop ${namespace.name}`} about=${[namespace.mode, namespace.shards]} name=${namespace.name} label="Drop" onClose=${() => drop(false)}
+      html`<${Confirmation} title=${`Drop ${namespace.name}`} about=${[namespace.id]} name=${namespace.name} label="Drop" onClose=${() => drop(false)}
         act=${async () => {
           await send("DELETE", `v1/ns/${encodeURIComponent(namespace.name)}`);
           onChange();

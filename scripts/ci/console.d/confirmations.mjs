@@ -54,6 +54,44 @@ async function prompt(keys) {
   assert.equal(cli("-n", "9", "EXISTS", "kept"), "1");
 }
 
+/** Regression test: a line that waited for an earlier one ran in the namespace of the next URL. @type {Scenario} */
+async function waitingLine(keys) {
+  const { page, cli } = keys;
+  for (const database of ["0", "8"]) cli("-n", database, "SET", "top", "v");
+  await keys.go("prompt?ns=8");
+  await page.waitForSelector('input[aria-label="Command for namespace 8"]');
+
+  const hasLeft = Promise.withResolvers();
+  await page.route("**/v1/ns/8/commands", (route) => hasLeft.promise.then(() => route.continue()));
+  for (const line of ["PING", "DEL top"]) {
+    await page.fill("input[name=line]", line);
+    await page.press("input[name=line]", "Enter");
+  }
+  await page.goBack();
+  await page.waitForSelector('input[aria-label="Command for namespace 0"]');
+  hasLeft.resolve(undefined);
+
+  await page.waitForSelector('.entry:has-text("DEL top")');
+  assert.deepEqual([cli("-n", "0", "DEL", "top"), cli("-n", "8", "DEL", "top")], ["1", "0"]);
+}
+
+/** Regression test: the dialog stayed open, and dropped the new namespace of that name. @type {Scenario} */
+async function recreated(keys, [node]) {
+  const { page } = keys;
+  node.cli("NAMESPACE", "CREATE", "again");
+  await keys.go("namespaces?ns=again");
+  await keys.press("Drop …", "main");
+  await page.waitForSelector('dialog:has-text("Drop again")');
+
+  // The page must not see the moment in which the namespace is absent.
+  await page.route("**/v1/ns", (route) => route.abort());
+  node.cli("NAMESPACE", "DROP", "again");
+  node.cli("NAMESPACE", "CREATE", "again");
+  await page.unroute("**/v1/ns");
+  await closes(keys);
+  node.cli("NAMESPACE", "DROP", "again");
+}
+
 /** Regression test: saving a setting created the namespace again. @type {Scenario} */
 async function setting(keys, [node]) {
   const { page } = keys;
@@ -161,6 +199,8 @@ async function removal(keys, nodes, deletes) {
 const SCENARIOS = [
   ["Back ends the deletion of a prefix", prefix],
   ["a command is confirmed for one namespace, also in a transaction", prompt],
+  ["a waiting line runs in the namespace at which it was typed", waitingLine],
+  ["the drop of a namespace ends when that is created anew", recreated],
   ["saving a setting does not create a dropped namespace", setting],
   ["a double click disconnects no other client", disconnect],
   ["only the chosen operation is cancelled", operation],

@@ -103,10 +103,11 @@ pub(crate) async fn one(
     Ok(ShortResponse::json(status, &object(&info)).into_response())
 }
 
-/// Describes a namespace as a JSON object with its name and its settings. Counts become numbers, the rest stays text.
+/// Describes a namespace as a JSON object with its name, its id and its settings. Counts become numbers, the rest stays text.
 fn object(info: &NamespaceInfo) -> Value {
     let mut object = Map::new();
     object.insert("name".into(), info.name.clone().into());
+    object.insert("id".into(), info.id.id().into());
     for (word, value) in info.settings.pairs() {
         let is_numeric = matches!(word, "shards" | "groups" | "replication");
         let number = if is_numeric { value.parse::<u64>().ok() } else { None };
@@ -115,7 +116,7 @@ fn object(info: &NamespaceInfo) -> Value {
     Value::Object(object)
 }
 
-/// Parses the settings in the JSON body of a request. An empty object changes nothing. The field `name` is ignored, so
+/// Parses the settings in the JSON body of a request. An empty object changes nothing. `name` and `id` are ignored, so
 /// that a client can send back the description that `GET` returns.
 fn changes(body: &Value) -> Result<Vec<NamespaceChange>, ShortResponse> {
     let bad = |text: String| ShortResponse::text(StatusCode::BAD_REQUEST, text);
@@ -129,7 +130,7 @@ fn changes(body: &Value) -> Result<Vec<NamespaceChange>, ShortResponse> {
         };
         NamespaceChange::parse(word, &text).map_err(|error| response_to(&error))
     };
-    object.iter().filter(|(word, _)| *word != "name").map(change).collect()
+    object.iter().filter(|(word, _)| !matches!(word.as_str(), "name" | "id")).map(change).collect()
 }
 
 fn response_to(error: &Error) -> ShortResponse {
