@@ -19,8 +19,16 @@ esac
 # shellcheck disable=SC2086 # Each variable holds several arguments.
 set -- "$@" ${REDIS_ARGS:-} ${VALKEY_EXTRA_FLAGS:-}
 
-# Bitnami's images take the password from these variables. With arguments, they may be meant for something else.
-if [ $# -eq 1 ] && [ -n "${REDIS_PASSWORD:-}${REDIS_PASSWORD_FILE:-}${VALKEY_PASSWORD:-}${VALKEY_PASSWORD_FILE:-}" ]; then
+# Returns whether any argument can give the server a password. The first one, unless it is a flag, is a configuration.
+may_set_password() {
+  case " $* " in
+  *' --requirepass '* | *' --aclfile '* | *' --user '* | *' --include '*) return 0 ;;
+  '  ' | ' --'*) return 1 ;;
+  esac
+}
+
+# Bitnami's images take the password from these variables.
+if ! (shift && may_set_password "$@") && [ -n "${REDIS_PASSWORD:-}${REDIS_PASSWORD_FILE:-}${VALKEY_PASSWORD:-}${VALKEY_PASSWORD_FILE:-}" ]; then
   echo "This image does not read REDIS_PASSWORD, VALKEY_PASSWORD or their _FILE forms, so the server would have no password." >&2
   echo "Give the container the command 'redis-server --requirepass PASSWORD', or unset the variable." >&2
   exit 1

@@ -38,11 +38,13 @@ def test_the_flags_of_a_variable_follow_those_of_the_server(programs: Path, vari
 
 @pytest.mark.parametrize("variable", ["REDIS_PASSWORD", "REDIS_PASSWORD_FILE", "VALKEY_PASSWORD", "VALKEY_PASSWORD_FILE"])
 def test_a_password_that_nothing_reads_stops_the_start(programs: Path, variable: str) -> None:
-    refused = start(programs, "redis-server", **{variable: "secret"})
-    assert (refused.returncode, refused.stdout) == (1, "")
-    assert "--requirepass" in refused.stderr
+    for words, flags in (((), ""), (("--appendonly", "yes"), ""), ((), "--maxmemory 1gb")):
+        refused = start(programs, "redis-server", *words, VALKEY_EXTRA_FLAGS=flags, **{variable: "secret"})
+        assert (refused.returncode, refused.stdout) == (1, ""), (words, flags)
+        assert "--requirepass" in refused.stderr
 
-    assert arguments(programs, "--requirepass", "secret", **{variable: "secret"}) == ["--requirepass", "secret"]
+    for accepted in (["--save", "1", "--requirepass", "secret"], ["/etc/redis.conf"], ["--aclfile", "users.acl"]):
+        assert arguments(programs, *accepted, **{variable: "secret"}) == accepted
 
 
 def test_the_files_of_the_server_are_private(programs: Path) -> None:
