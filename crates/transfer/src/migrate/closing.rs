@@ -73,7 +73,24 @@ fn find_servers(migration: &Migration<'_>, switch: SwitchOptions) -> Result<Vec<
             servers.push(choose_closure(&mut replica, &info, may_pause)?);
         }
     }
+
+    require_all_successors(migration, &servers)?;
     Ok(servers)
+}
+
+/// Fails if a failover could promote a server that is not among `servers`, because it is not replicating at present.
+fn require_all_successors(migration: &Migration<'_>, servers: &[ClosedServer]) -> Result<()> {
+    let mut successors = migration.primaries[0].locator.possible_successors()?;
+    // A server can be known under several addresses, so only the numbers are compared.
+    if migration.primaries.len() + successors.len() <= servers.len() {
+        return Ok(());
+    }
+
+    successors.retain(|address| servers.iter().all(|server| server.address != *address));
+    fail!(
+        "cannot close {}, which is not replicating now but could be promoted later: start it, or remove it with SENTINEL RESET or CLUSTER FORGET",
+        successors.join(", ")
+    )
 }
 
 /// Fails if a database other than `from` has keys, because a server can only be closed as a whole.

@@ -3,7 +3,7 @@
 use super::sentinels::{Sentinels, join_address};
 use crate::error::{Error, Result};
 use crate::remote::client::{Client, Info};
-use crate::remote::cluster::{node_at, owners};
+use crate::remote::cluster::{node_at, owners, possible_successors};
 use crate::remote::connection::Endpoint;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -106,6 +106,15 @@ impl Locator {
         }
         servers.extend(replicas_of(&info).take(SERVERS_MAX).chain([address]));
         Ok(info)
+    }
+
+    /// Returns the servers that the sentinels or the cluster could promote, in the place of any primary of the source.
+    pub(super) fn possible_successors(&self) -> Result<Vec<String>> {
+        match (&self.sentinels, self.slot) {
+            (Some(sentinels), _) => sentinels.replicas(),
+            (None, Some(_)) => possible_successors(&mut self.find()?.0),
+            (None, None) => Ok(Vec::new()),
+        }
     }
 
     /// Returns whether the switch is over, and neither the primary nor a replica is running any more.

@@ -67,6 +67,14 @@ impl Sentinels {
         Ok(address_of(&primary))
     }
 
+    /// Returns the replicas that the sentinels remember, whether or not they are running.
+    pub(super) fn replicas(&self) -> Result<Vec<String>> {
+        let (best, _) = self.best()?;
+        let rows = self.ask(best, "REPLICAS", &[])?;
+        // A migration appears as a replica with the port 0.
+        Ok(rows.items().iter().filter(|row| number(row, "port") != 0).map(address_of).collect())
+    }
+
     /// Returns the timeouts of all sentinels that respond. Fails if the others could start a failover.
     pub(super) fn timeouts(&self) -> Result<BTreeMap<String, u64>> {
         let (best, primary) = self.best()?;

@@ -47,13 +47,29 @@ pub(crate) fn node_at(seed: &Endpoint, address: &str) -> Endpoint {
     Endpoint { address: address.to_owned(), was_reached: Default::default(), ..seed.clone() }
 }
 
+fn node_lines(client: &mut Client) -> Result<String> {
+    Ok(client.ask(&[b"CLUSTER", b"NODES"]).context("cannot list the nodes of the cluster")?.text())
+}
+
+fn has_flag(line: &str, wanted: &str) -> bool {
+    line.split(' ').nth(2).is_some_and(|flags| flags.split(',').any(|flag| flag == wanted))
+}
+
+/// Returns the addresses of the nodes that a failover could promote: the replicas, whether or not they are running, and
+/// the failed primaries that have been replaced, which return as replicas.
+pub(crate) fn possible_successors(client: &mut Client) -> Result<Vec<String>> {
+    let lines = node_lines(client)?;
+    let is_replaced = |line: &str| has_flag(line, "fail") && parse_line(line).1.is_empty();
+    let successors = lines.lines().filter(|line| has_flag(line, "slave") || is_replaced(line));
+
+    // The second field is `host:port@bus-port`.
+    let addresses = successors.filter_map(|line| line.split(' ').nth(1)?.split('@').next());
+    Ok(addresses.map(|address| printable(address.as_bytes())).collect())
+}
+
 /// Returns the line of `CLUSTER NODES` in which the node of `client` describes itself.
 fn own_line(client: &mut Client) -> Result<String> {
-    let nodes = client.ask(&[b"CLUSTER", b"NODES"]).context("cannot list the nodes of the cluster")?.text();
-    let is_own = |line: &&str| {
-        line.split(' ').nth(2).is_some_and(|flags| flags.split(',').any(|flag| flag == "myself"))
-    };
-    match nodes.lines().find(is_own) {
+    match node_lines(client)?.lines().find(|line| has_flag(line, "myself")) {
         Some(line) => Ok(line.to_owned()),
         None => fail!("{} does not list itself in CLUSTER NODES", client.endpoint.address),
     }

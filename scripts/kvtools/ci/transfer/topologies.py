@@ -84,7 +84,9 @@ def await_progress(rig: Rig, process: subprocess.Popen[bytes]) -> None:
     until("all queues advance at the target", 180, lambda: all(now > then + 20 for now, then in zip(counts(), before)), every=0.2)
 
 
-def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callable[[], list[str]], *switch: str) -> subprocess.Popen[bytes]:
+def survive(
+    rig: Rig, servers: list[Client], words: list[str], fail_over: Callable[[], list[str]], *switch: str, before_switch: Callable[[], None] = lambda: None
+) -> subprocess.Popen[bytes]:
     """Migrates, and switches with the flags `switch`. `fail_over` kills the first server, and returns the command from then on."""
     with job_queue(servers):
         await_progress(rig, process := rig.start(*words))
@@ -100,6 +102,7 @@ def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callab
         leader.kill()
         leader.start()
         await_progress(rig, process)
+        before_switch()
         report = rig.run("migrate", "--switch", "--pause", "120", *switch)
     print(report, end="")
     assert "and corrected 0" in report, "the comparison has hidden a fault of the replay"
@@ -113,6 +116,11 @@ def survive(rig: Rig, servers: list[Client], words: list[str], fail_over: Callab
             expected |= found | {"libraries": libraries}
     assert_contents(rig.target(), expected)
     return process
+
+
+def assert_cannot_close(rig: Rig, failed: Client) -> None:
+    """Regression test: the switch succeeded, and the failed server took writes when it returned and was promoted."""
+    assert f"cannot close {failed.address}" in rig.run("migrate", "--switch", "--pause", "120", status=1)
 
 
 def promoted(rig: Rig, *flags: str) -> None:
@@ -157,7 +165,7 @@ def under_sentinel(rig: Rig) -> None:
         crash(primary)
         return words
     # Only an open source stays paused for long, and has late writes.
-    process = survive(rig, servers, words, fail_over, "--leave-open")
+    process = survive(rig, servers, words, fail_over, "--leave-open", before_switch=lambda: assert_cannot_close(rig, primary))
     until("the pause has outlasted the usual timeout", 60, lambda: min(map(int, reported(b"last-ok-ping-reply"))) > 5000 or b"s_down" in reported(b"flags")[0])
     assert reported(b"flags") == [b"master"] * 3
     # A replica that takes over after the switch is watched too.
@@ -197,10 +205,17 @@ def from_cluster(rig: Rig) -> None:
     assert process.wait(60) == 1 and "slot 6000 is moving" in rig.log()
     servers[1]("CLUSTER", "SETSLOT", 6000, "STABLE")
 
+    failed_id = servers[0]("CLUSTER", "MYID")
+
     def fail_over() -> list[str]:
         crash(servers[0])
         return words
-    survive(rig, servers, words, fail_over)
+
+    def forget_failed() -> None:
+        assert_cannot_close(rig, servers[0])
+        servers[1]("CLUSTER", "FORGET", failed_id)
+        until("all nodes have forgotten it", 60, lambda: not any(failed_id in server("CLUSTER", "NODES") for server in servers[1:]))
+    survive(rig, servers, words, fail_over, before_switch=forget_failed)
     for server, queue in zip((servers[3], servers[1], servers[2]), QUEUES):
         assert server.refusal("INCR", queue).startswith("NOREPLICAS")
 
