@@ -13,6 +13,7 @@ use super::{Entry, Placement, ReplicaRequest, ReplicaResponse, WriteReason};
 use bytes::Bytes;
 use kvorum_catalog::replication_change::ReplicationChange;
 use kvorum_catalog::tasks::{Boxed, blocking, join};
+use kvorum_catalog::{has_test_mutation, reach};
 use kvorum_control::ChangeProgress;
 use kvorum_engine::Durability;
 use kvorum_model::slot;
@@ -179,11 +180,13 @@ impl LeaderlessService {
             let read = blocking(move || Ok((cursor.read(&replica).map_err(refused)?, cursor))).await;
             match read {
                 Ok((None, _)) => return true,
+                Ok(_) if has_test_mutation!("replication-not-copied") => return true,
                 Ok((Some(entries), cursor)) => {
                     if !self.copy_entries(context, entries, followed.change.target).await {
                         return false;
                     }
                     followed.cursor = cursor;
+                    reach!("replication/entries-copied");
                 }
                 Err(error) => {
                     tracing::debug!(%error, "could not read entries for a change of replication; will retry");

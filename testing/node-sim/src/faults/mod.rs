@@ -16,6 +16,7 @@ mod regions;
 mod regions_cluster_load;
 mod regions_load;
 mod repairs;
+mod replication;
 mod reshard;
 mod second_cluster;
 mod stop_requests;
@@ -162,4 +163,5 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "failed-replica" Exclusive [OUTAGE, ASSERTION], assertions::failed_replica, "Fails assertions in the replicas of one, most or all nodes.";
     "failed-evaluation" Finale [ASSERTION], assertions::failed_evaluation, "Fails assertions while transactions and scripts are evaluated.";
     "stop-requests" Structural [OUTAGE], stop_requests::stop_requests, "Requests the permission to stop for several nodes at once, and restarts most of them when they get it.";
+    "replication" Structural [OUTAGE], replication::change, "Changes the replication factor of an available namespace twice, while it is written and read.";
 };

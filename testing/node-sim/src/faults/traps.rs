@@ -134,6 +134,7 @@ fn steps_of(operation: &str) -> Vec<&'static str> {
                 "backup/part-ends",
             ];
         }
+        "replication" => return vec!["replication/entries-copied", "map/being-applied"],
         "upgrade" => return vec!["map/being-applied"],
         _ => return Vec::new(),
     };
