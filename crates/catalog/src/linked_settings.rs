@@ -54,6 +54,7 @@ impl NamespaceSettings {
             groups: _,
             leader_zone: _,
             link: _,
+            is_imported: _,
             durability,
             history_ms,
             grace_ms,
@@ -134,6 +135,7 @@ mod tests {
             | NamespaceChange::Groups(_)
             | NamespaceChange::UnorderedPipelines(_)
             | NamespaceChange::ExpiryHeldSince(_)
+            | NamespaceChange::ExpiryHeldForImport(_)
             | NamespaceChange::Eviction(_)
             | NamespaceChange::LeaderZone(_)
             | NamespaceChange::HistoryBytesMax(_)

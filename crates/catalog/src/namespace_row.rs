@@ -53,11 +53,12 @@ impl Row {
         if !is_plain {
             for (word, value) in settings.pairs() {
                 // Users see only that expiry is held, but the start of the hold must survive a restart.
-                let value = match settings.expiry_held_since {
-                    Some(since) if word == "expiry" => since.to_string(),
-                    _ => value,
+                let line = match settings.expiry_held_since {
+                    Some(since) if word == "expiry" && settings.is_imported => format!("import={since}\n"),
+                    Some(since) if word == "expiry" => format!("expiry={since}\n"),
+                    _ => format!("{word}={value}\n"),
                 };
-                row.extend_from_slice(format!("{word}={value}\n").as_bytes());
+                row.extend_from_slice(line.as_bytes());
             }
 
             // `pairs` leaves these out, because only their own commands change them.
@@ -120,6 +121,7 @@ impl Row {
             // `parse` handles the values that users can give, which these stored values are not.
             changes.push(match word {
                 "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
+                "import" => NamespaceChange::ExpiryHeldForImport(value.parse().map_err(|_| "a time")?),
                 "link" => NamespaceChange::Link(serde_json::from_str(value).map_err(|_| "a link")?),
                 "indexes" => NamespaceChange::Indexes(serde_json::from_str(value).map_err(|_| "indexes")?),
                 "flushed-indexes" => {

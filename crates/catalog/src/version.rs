@@ -99,6 +99,8 @@ pub enum Feature {
     WholeStandbys,
     /// The definitions of the indexes that a flush has dropped, for a rewind.
     FlushedIndexes,
+    /// The namespace setting `expiry import`.
+    ImportHolds,
 }
 
 impl Feature {
@@ -146,6 +148,7 @@ impl Feature {
             Feature::StagedReplication => (7, "changing the replication of an available namespace"),
             Feature::WholeStandbys => (7, "a history or a standby with volatile-lru"),
             Feature::FlushedIndexes => (7, "rewinding the indexes of a flushed namespace"),
+            Feature::ImportHolds => (7, "the setting expiry import"),
         }
     }
 

@@ -23,7 +23,7 @@ const SETTINGS = new Map(
     ["groups", { note: "replica groups, each with one leader: 1 to the number of shards, or auto" }],
     ["pipelines", { note: "whether a pipeline takes effect in order across groups", words: ["ordered", "unordered"] }],
     ["leader-zone", { note: "the zone in which the leaders run, or any" }],
-    ["expiry", { note: "held during a migration, so that nothing expires", words: ["active", "held"] }],
+    ["expiry", { note: "held during a migration, so that nothing expires", words: ["active", "held", "import"] }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d. A shorter time discards the older ones" }],
     ["history-size", { note: "the size beyond which the oldest history is discarded: 500MiB, 50GiB, or off" }],

@@ -90,6 +90,9 @@ pub struct NamespaceSettings {
     /// Strong namespaces only: the time, in Unix milliseconds, since which no key or hash field expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry_held_since: Option<u64>,
+    /// Whether expiry is held for an import, which alone may write keys until the hold ends.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_imported: bool,
     /// Strong namespaces only: which keys are deleted to stay below `bytes_max`.
     #[serde(default, skip_serializing_if = "Eviction::is_off")]
     pub eviction: Eviction,
@@ -128,6 +131,7 @@ pub enum NamespaceChange {
     UnorderedPipelines(bool),
     /// The node that receives the change fills in the time.
     ExpiryHeldSince(Option<u64>),
+    ExpiryHeldForImport(u64),
     Eviction(Eviction),
     LeaderZone(Option<Zone>),
     HistoryBytesMax(Option<u64>),
@@ -155,6 +159,7 @@ impl NamespaceSettings {
             groups: None,
             unordered_pipelines: false,
             expiry_held_since: None,
+            is_imported: false,
             eviction: Eviction::Off,
             leader_zone: None,
             history_bytes_max: None,
@@ -245,6 +250,11 @@ impl NamespaceSettings {
             NamespaceChange::ExpiryHeldSince(since) => {
                 // Holding expiry again keeps the time at which the hold began.
                 self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
+                self.is_imported = false;
+            }
+            NamespaceChange::ExpiryHeldForImport(since) => {
+                self.expiry_held_since.get_or_insert(since);
+                self.is_imported = true;
             }
         }
     }
@@ -316,6 +326,7 @@ impl NamespaceSettings {
             .max(self.link.as_deref().map(Link::feature))
             .max((!self.indexes.is_empty()).then_some(Feature::Search))
             .max((!self.flushed_indexes.is_empty()).then_some(Feature::FlushedIndexes))
+            .max(self.is_imported.then_some(Feature::ImportHolds))
             .max(self.is_copied_cache().then_some(Feature::WholeStandbys))
             .max(self.replication_change.map(|_| Feature::StagedReplication))
     }
@@ -329,6 +340,7 @@ impl NamespaceChange {
             NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
             NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
             NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
+            NamespaceChange::ExpiryHeldForImport(_) => Some(Feature::ImportHolds),
             NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
             NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
             NamespaceChange::Link(link) => Some(link.feature()),

@@ -43,7 +43,8 @@ impl NamespaceSettings {
         pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
         pairs.extend(self.unordered_pipelines.then(|| ("pipelines", "unordered".to_owned())));
         pairs.extend(self.leader_zone.clone().map(|zone| ("leader-zone", zone.into())));
-        pairs.extend(self.expiry_held_since.map(|_| ("expiry", "held".to_owned())));
+        let hold = if self.is_imported { "import" } else { "held" };
+        pairs.extend(self.expiry_held_since.map(|_| ("expiry", hold.to_owned())));
         pairs
     }
 }
@@ -74,7 +75,7 @@ impl NamespaceChange {
                 (Some(NamespaceChange::LeaderZone(None)), "")
             }
             "leader-zone" => (parse_zone(value), zone::NAME_RULE),
-            "expiry" => (parse_expiry(value), "active or held"),
+            "expiry" => (parse_expiry(value), "active, held or import"),
             "eviction" if is_default => (Some(NamespaceChange::Eviction(Eviction::Off)), ""),
             "eviction" => (Eviction::from_name(value).map(NamespaceChange::Eviction), Eviction::NAMES),
             "replication" if is_default => (Some(NamespaceChange::Replication(None)), ""),
@@ -150,6 +151,7 @@ fn parse_expiry(word: &str) -> Option<NamespaceChange> {
         "active" | "default" => Some(NamespaceChange::ExpiryHeldSince(None)),
         // The node that receives the change replaces the 0 with its current time.
         "held" => Some(NamespaceChange::ExpiryHeldSince(Some(0))),
+        "import" => Some(NamespaceChange::ExpiryHeldForImport(0)),
         _ => None,
     }
 }

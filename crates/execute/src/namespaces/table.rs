@@ -50,6 +50,8 @@ pub struct Table {
     pub(super) delays_until: AtomicU64,
     /// The number of links whose writes are delayed.
     pub(super) delayed: AtomicU64,
+    /// Whether any namespace is being imported.
+    has_imports: AtomicBool,
     /// What the role of the cluster allows.
     pub(super) cluster_access: Arc<AccessState>,
     pub last_uses: LastUses,
@@ -192,6 +194,11 @@ impl Namespace {
         self.keeps_siblings.load(Relaxed)
     }
 
+    /// Returns whether the namespace has the setting `expiry import`.
+    pub fn is_imported(&self) -> bool {
+        self.described.read().1.is_imported
+    }
+
     /// Returns the shards in order.
     pub fn shards(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         (0..).zip(&self.shards).map(|(index, shard)| (ShardId { namespace: self.id().id(), index }, shard))
@@ -292,6 +299,17 @@ impl Table {
         self.expiry_time(id, u64::MAX) != u64::MAX
     }
 
+    /// Returns whether [`Namespace::is_imported`] is true for any namespace.
+    #[inline]
+    pub fn has_imports(&self) -> bool {
+        self.has_imports.load(Relaxed)
+    }
+
+    fn announce_change(&self) {
+        self.has_imports.store(self.all().any(Namespace::is_imported), Relaxed);
+        self.changes.send_replace(());
+    }
+
     /// Loads the table from the store's rows, attaches the existing trees and recovers their histories. Trees that a
     /// dropped namespace has left behind, as after a crash, are dropped now. Writers continue in `epoch`.
     pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
@@ -307,6 +325,7 @@ impl Table {
             changes: tokio::sync::watch::Sender::new(()),
             delays_until: AtomicU64::new(0),
             delayed: AtomicU64::new(0),
+            has_imports: AtomicBool::new(false),
             cluster_access: Arc::default(),
             last_uses: LastUses::default(),
             evicted: AtomicU64::new(0),
@@ -449,7 +468,8 @@ impl Table {
             replaced.dropped.store(true, Release);
         }
 
-        self.changes.send_replace(());
+        drop(names);
+        self.announce_change();
         Ok(namespace)
     }
 
@@ -459,7 +479,7 @@ impl Table {
             namespace.dropped.store(true, Release);
         }
         self.names.write().retain(|_, other| *other != id);
-        self.changes.send_replace(());
+        self.announce_change();
     }
 }
 

@@ -1,5 +1,6 @@
 //! Import, export and held expiry without a Redis. `scripts/ci/transfer` has the tests with real peers.
 
+mod abandoned;
 mod caches;
 mod contents;
 mod documents;

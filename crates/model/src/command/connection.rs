@@ -218,6 +218,10 @@ const CLIENT: &[CommandSpec] = &[
         .arguments(ON_OR_OFF)
         .differs("Only sets the flag in `CLIENT LIST`, and does not keep the connection's commands from counting as uses for eviction.")
         .docs("7.2.0", "Sets or clears the connection's no-touch flag."),
+    session("client|import-source", 3, SessionCommand::ClientImportSource)
+        .flags(QUIET)
+        .arguments(ON_OR_OFF)
+        .docs(super::SINCE_0_6, "Lets the connection write to namespaces with the setting expiry import."),
     session("client|tracking", -3, SessionCommand::ClientTracking)
         .flags(QUIET)
         .arguments(&[

@@ -59,6 +59,7 @@ const SINCE_0_2: &str = "0.2.0";
 const SINCE_0_3: &str = "0.3.0";
 const SINCE_0_4: &str = "0.4.0";
 const SINCE_0_5: &str = "0.5.0";
+const SINCE_0_6: &str = "0.6.0";
 
 /// The access flags of keys, as named in key specifications.
 mod access {

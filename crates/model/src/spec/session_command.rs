@@ -30,6 +30,7 @@ pub enum SessionCommand {
     ClientReply,
     ClientNoEvict,
     ClientNoTouch,
+    ClientImportSource,
     ClientTracking,
     ClientTrackingInfo,
     ClientCaching,

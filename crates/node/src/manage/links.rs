@@ -33,6 +33,18 @@ impl Node {
         WriteDelay(self.clone(), namespace)
     }
 
+    /// Returns whether any namespace has the setting `expiry import`.
+    #[inline]
+    pub fn has_imports(&self) -> bool {
+        self.inner.namespaces.has_imports()
+    }
+
+    /// Returns the name of a namespace if it has the setting `expiry import`.
+    pub fn imported_name(&self, namespace: NamespaceId) -> Option<String> {
+        let known = self.inner.namespaces.get(self.current(namespace).id())?;
+        known.is_imported().then(|| known.name())
+    }
+
     /// Returns whether [`Node::delays_writes`] may be true for any namespace.
     #[inline]
     pub fn may_delay_writes(&self) -> bool {

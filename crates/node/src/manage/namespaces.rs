@@ -202,7 +202,8 @@ impl Namespaces {
         mut changes: Vec<NamespaceChange>,
     ) -> Result<NamespaceInfo> {
         for change in &mut changes {
-            if let NamespaceChange::ExpiryHeldSince(Some(since)) = change
+            if let NamespaceChange::ExpiryHeldSince(Some(since)) | NamespaceChange::ExpiryHeldForImport(since) =
+                change
                 && !self.is_follower
             {
                 *since = self.node.now_ms();

@@ -4,7 +4,7 @@
 const NAMES: &str = "\
     @array @cms @cuckoo @tdigest @timeseries @topk arcount ardel ardelrange arget \
     argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan arseek arset \
-    bgrewriteaof client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
+    bgrewriteaof client|capa clusterscan cluster|addslots cluster|addslotsrange \
     cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports cluster|delslots \
     cluster|delslotsrange cluster|failover cluster|flushslot cluster|flushslots cluster|forget \
     cluster|getslotmigrations cluster|links cluster|meet cluster|migrateslots cluster|migration \

@@ -6,6 +6,7 @@ pub(crate) mod databases;
 pub(crate) mod eviction;
 pub(crate) mod expiry;
 pub(crate) mod feed;
+pub(crate) mod imports;
 mod own;
 pub(crate) mod permitted_scan;
 pub(crate) mod request_ids;

@@ -5,6 +5,7 @@ use super::text::text;
 use super::trace;
 use crate::clients::pause::SWITCH_CHECK_EVERY;
 use crate::execute::caller::{Execution, publish_messages};
+use crate::execute::imports::check_beside_import;
 use crate::memory::{Account, Reservation};
 use crate::observe::measured_work;
 use crate::session;
@@ -121,6 +122,10 @@ pub(super) async fn run(
     for words in commands {
         let args = Args::new(words);
         let spec = resolve(args).map_err(|error| error_response(&Reply::Error(error)))?;
+        if shared.node.has_imports() {
+            check_beside_import(&shared.node, job.namespace, spec, args)
+                .map_err(|error| error_response(&Reply::Error(error)))?;
+        }
         requests.push(Request { namespace: job.namespace, spec, args });
     }
 

@@ -7,6 +7,7 @@ use super::kinds::is_waiting;
 use crate::acl::check_debug;
 use crate::base::endpoint::Endpoint;
 use crate::clients::pause::SWITCH_CHECK_EVERY;
+use crate::execute::imports::check_beside_import;
 use kvorum_model::{
     Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, lookup, resolve,
 };
@@ -65,6 +66,9 @@ impl Session {
         if let Err(error) = check_debug(&self.settings, spec) {
             return self.reject(args, error);
         }
+        if let Err(error) = self.check_import(spec, args) {
+            return self.reject(args, error);
+        }
 
         if self.node.as_of.is_some()
             && let Err(error) = Session::check_in_past(spec)
@@ -112,6 +116,15 @@ impl Session {
             Run::Session(SessionCommand::Watch) => Admitted::Watch(args),
             _ => Admitted::Own(spec, args),
         }
+    }
+
+    /// Refuses a write to a namespace that another connection imports.
+    #[inline]
+    pub(super) fn check_import(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
+        if !self.shared.node.has_imports() || self.is_import_source {
+            return Ok(());
+        }
+        check_beside_import(&self.shared.node, self.namespace_of_next_command(), spec, args)
     }
 
     /// Queues a command after `MULTI`, unless it takes effect at once.

@@ -85,6 +85,7 @@ pub(crate) fn changes_connection(command: SessionCommand) -> bool {
             | C::ClientTrace
             | C::ClientNoEvict
             | C::ClientNoTouch
+            | C::ClientImportSource
     );
     is_transaction || is_login || is_routing || is_client_option
 }

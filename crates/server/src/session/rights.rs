@@ -333,7 +333,10 @@ impl Session {
     /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged. Always
     /// returns `false` for a user with limits, whose commands must be admitted and counted one by one.
     pub(crate) fn is_allowed(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-        if self.login.rights.limits.is_set() || check_debug(&self.settings, spec).is_err() {
+        if self.login.rights.limits.is_set()
+            || check_debug(&self.settings, spec).is_err()
+            || self.check_import(spec, args).is_err()
+        {
             return false;
         }
 
@@ -387,6 +390,7 @@ impl Session {
     ) -> Result<(), ErrorReply> {
         // Reload the permissions, which may have changed during the wait.
         self.settings();
+        self.check_import(spec, args)?;
         if self.is_allowed_by_fast_path(spec, args) {
             return Ok(());
         }

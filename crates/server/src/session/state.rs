@@ -34,6 +34,8 @@ pub(crate) struct Session {
     pub(super) wants_only_snapshot: bool,
     /// Whether the client has sent `REPLCONF backup 1`, so that `SYNC` returns a backup instead of an RDB file.
     pub(crate) wants_backup: bool,
+    /// Whether the client has sent `CLIENT IMPORT-SOURCE ON`, and so may write to a namespace that is being imported.
+    pub(crate) is_import_source: bool,
     /// Where the last `STANDBY READ` has ended.
     pub(super) standby_reads: kvorum_standby::ReadState,
     pub(super) queue: Option<Queue>,
@@ -66,6 +68,7 @@ impl Session {
             is_throttled: false,
             wants_only_snapshot: false,
             wants_backup: false,
+            is_import_source: false,
             standby_reads: kvorum_standby::ReadState::default(),
             queue: None,
             subscriptions: None,

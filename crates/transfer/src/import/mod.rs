@@ -65,9 +65,11 @@ impl<'i> Import<'i> {
 
         let fingerprint = input.fingerprint()?;
         let survey = self.check(input, &loader).context("nothing was imported")?;
-        let mut writer = self.writer(&fingerprint, survey.namespaces.clone(), survey.has_commands, loader)?;
         // The history of a server gives the same results only in empty namespaces in which nothing expires meanwhile.
-        if survey.has_commands && input.format == Format::Aof {
+        let is_history = survey.has_commands && input.format == Format::Aof;
+        let loader = if is_history { Loader::connect(&self.target.for_import())? } else { loader };
+        let mut writer = self.writer(&fingerprint, survey.namespaces.clone(), survey.has_commands, loader)?;
+        if is_history {
             writer.claim_namespaces().context("cannot replay an append-only file")?;
         }
 

@@ -38,7 +38,7 @@ impl<'t> Target<'t> {
     ) -> Result<Target<'t>> {
         let file = StateFile::lock(options.work_dir.join("state.json"))?;
         let mut state = file.load::<State>()?.unwrap_or_default().upgraded();
-        let mut loader = Loader::connect(target)?;
+        let mut loader = Loader::connect(&target.for_import())?;
         let is_redis = false;
         let id = server_id(&loader.client.info("default")?, is_redis).to_owned();
         let to = format!(" to {}", target.address);
@@ -149,7 +149,7 @@ impl<'t> Target<'t> {
         for row in self.loader.client.ask(&[b"NAMESPACE", b"LIST"])?.items() {
             let name = row.field("name").text();
             if self.state.claimed.contains(&name)
-                && row.field("expiry").bytes() != b"held"
+                && row.field("expiry").bytes().is_empty()
                 && !self.loader.client.is_empty(&name)?
             {
                 fail!(

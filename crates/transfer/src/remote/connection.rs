@@ -43,6 +43,8 @@ pub struct Endpoint {
     pub pace: Pace,
     /// Whether a client has connected through this endpoint or a clone of it, which shows that the address is right.
     pub was_reached: Arc<AtomicBool>,
+    /// Whether connections ask to be allowed to write to a namespace with the setting `expiry import`.
+    pub is_import_source: bool,
 }
 
 impl Endpoint {
@@ -55,7 +57,13 @@ impl Endpoint {
             tls: None,
             pace: Pace::default(),
             was_reached: Arc::default(),
+            is_import_source: false,
         }
+    }
+
+    /// Returns this endpoint for a transfer that holds expiry.
+    pub(crate) fn for_import(&self) -> Endpoint {
+        Endpoint { is_import_source: true, ..self.clone() }
     }
 
     /// Opens a stream without logging in, and also returns the socket under it. `timeout` applies to each attempt to
@@ -136,8 +144,18 @@ impl Connection {
                     if password.is_empty() { why } else { why.replace(&printable(password), "(redacted)") };
                 fail!("cannot log in to {}: {why}", endpoint.address)
             }
-            other => other.map(|_| connection),
+            other => other?,
+        };
+
+        if endpoint.is_import_source {
+            connection.become_import_source()?;
         }
+        Ok(connection)
+    }
+
+    /// Asks to be allowed to write to a namespace with the setting `expiry import`, and returns whether the server agrees.
+    pub(crate) fn become_import_source(&mut self) -> Result<bool> {
+        Ok(refusable(self.call(&[b"CLIENT", b"IMPORT-SOURCE", b"ON"]))?.is_ok())
     }
 
     pub(crate) fn namespace(&self) -> &str {

@@ -1,6 +1,7 @@
 //! Holds expiry in the target's namespaces while the history of a source is replayed.
 
 use super::client::Client;
+use super::connection::{Connection, refusable};
 use super::own_keys::PROBE_PREFIX;
 use crate::clock;
 use crate::data::batch::Batch;
@@ -27,10 +28,17 @@ pub(crate) fn require_empty(client: &mut Client, namespace: &str) -> Result<()> 
     Ok(())
 }
 
-/// Stops keys from expiring in a namespace, and checks with probe keys that this has taken effect. Returns a time that
-/// has passed, but at which no key expires until [`release`].
+/// Stops keys from expiring in a namespace and other clients from writing to it, and checks with probe keys that this
+/// has taken effect. Returns a time that has passed, but at which no key expires until [`release`].
 pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
-    set_expiry(client, namespace, "held")?;
+    // Before cluster version 7 is finalized, the server can only hold expiry.
+    let is_exclusive = client.retry(namespace, Connection::become_import_source)?
+        && refusable(client.ask(&[b"NAMESPACE", b"SET", namespace.as_bytes(), b"expiry", b"import"]))?
+            .is_ok();
+    if !is_exclusive {
+        set_expiry(client, namespace, "held")?;
+    }
+
     let floor = client.time_ms()? + 1;
     while client.time_ms()? <= floor {
         clock::pause(Duration::from_millis(1));

@@ -76,7 +76,7 @@ def migration(rig: Rig) -> None:
     expected = contents(source)
     print(rig.run("migrate", "--switch", "--pause", "120"), end="")
     assert_contents(target, expected)
-    assert not any(b"held" in row for row in target("NAMESPACE", "LIST"))
+    assert not any(b"expiry" in row for row in target("NAMESPACE", "LIST"))
     assert source.refusal("SET", "late", "lost").startswith("NOREPLICAS")
     source.pipeline([("CONFIG", "SET", "min-replicas-to-write", 0), ("SET", "late", "lost")])
     until("the late write is reported", 60, lambda: "1 late writes" in rig.log())
@@ -98,7 +98,8 @@ def divergence(rig: Rig) -> None:
     until("the databases are swapped", 60, lambda: not target("EXISTS", "mark"))
     # A new copy is possible at any time, not only after a failure.
     kill(process)
-    target("SET", "extra", 1)
+    assert "unfinished migration" in target.refusal("SET", "extra", 1)
+    target.pipeline([("CLIENT", "IMPORT-SOURCE", "ON"), ("SET", "extra", 1)])
     await_target(rig, source, process := rig.start(*words, "--recopy"))
     assert not target("EXISTS", "extra")
     # This looks like a restart without data, which must not empty the target.

@@ -69,7 +69,7 @@ def lost_refusal(rig: Rig) -> None:
     rig.cleanup.callback(proxy.shutdown)
     words = [rig.nodes[0].program, "migrate", f"redis://{source.address}", "--resp", f"127.0.0.1:{proxy.server_address[1]}"]
     await_target(rig, source, rig.spawn(words, "background.log"))
-    target("SET", "list", "text")
+    target.pipeline([("CLIENT", "IMPORT-SOURCE", "ON"), ("SET", "list", "text")])
     source("RPUSH", "list", 1)
     assert lost.wait(60)
     rig.run("migrate", "--switch")

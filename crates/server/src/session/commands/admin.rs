@@ -57,6 +57,10 @@ impl Session {
                 self.client.account().spare(is_on);
                 Reply::Ok
             }
+            C::ClientImportSource => {
+                self.is_import_source = on_or_off(args.at(2))?;
+                Reply::Ok
+            }
             C::ClientNoTouch => {
                 self.client.facts.lock().no_touch = on_or_off(args.at(2))?;
                 Reply::Ok

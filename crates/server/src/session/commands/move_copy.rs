@@ -2,6 +2,7 @@
 
 use crate::base::key_event::KeyEvent;
 use crate::execute::caller::{Execution, lost_invalidations};
+use crate::execute::imports::check_not_imported;
 use crate::execute::retryable_errors::is_retryable;
 use crate::session::Session;
 use crate::shared::Shared;
@@ -57,6 +58,10 @@ async fn transfer(
     to: DatabaseKey<'_>,
     mode: TransferMode,
 ) -> Result<Reply, ErrorReply> {
+    if !session.is_import_source {
+        check_not_imported(&session.shared.node, to.0)?;
+    }
+
     let mut transfer = Transfer::new(session, request_id, args);
     let reply = transfer.run((session.namespace, source_key), to, mode).await;
 
