@@ -191,6 +191,10 @@ impl Site {
                 )));
             } else if !other.link.has_standby(lineage) {
                 return Err(failure(format!("register this standby at {source} first, with STANDBY ADD")));
+            } else if other.is_open == Some(false) && self.server.is_open() {
+                return Err(failure(format!(
+                    "{source} needs a login, and this cluster would serve its keys without one: set `requirepass` here first"
+                )));
             }
 
             let copying = Role::Copying {
@@ -327,6 +331,9 @@ impl Site {
             }
             _ if self.node.namespace(address.as_bytes()).is_some_and(|id| id.id() < info.id.id()) => {
                 "is older than this namespace: let it copy again, with STANDBY FOLLOW and REPLACE".to_owned()
+            }
+            _ if other.is_open == Some(true) && !self.server.is_open() => {
+                "would serve all keys without a login: set `requirepass` there first".to_owned()
             }
             _ if with_held_expiry.is_some() => {
                 let name = with_held_expiry.map_or("", |member| &member.name);

@@ -103,6 +103,9 @@ pub(crate) struct Description {
     /// The indexes of a single namespace, if its cluster keeps them unchanged during a switch.
     #[serde(default)]
     pub(crate) indexes: Option<Indexes>,
+    /// Whether the cluster serves all keys without a login. Release 0.5.0 does not say.
+    #[serde(default)]
+    pub(crate) is_open: Option<bool>,
 }
 
 /// Keys of consecutive shards. Only the last page can be incomplete.

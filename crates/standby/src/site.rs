@@ -27,6 +27,9 @@ pub trait Server: Send + Sync {
     /// Delivers a notification to the node's clients.
     fn notify(&self, message: Publication);
 
+    /// Returns whether a client may read all keys without logging in.
+    fn is_open(&self) -> bool;
+
     /// Returns all users by name, including `default`.
     fn users(&self) -> BTreeMap<Text, UserRules>;
 

@@ -286,6 +286,7 @@ impl Site {
             has_request_ids: self.node.has_feature(Feature::CopiedRequestIds),
             users_error: if has_roster { self.users_error(&info) } else { None },
             follows_caches: is_whole,
+            is_open: Some(self.server.is_open()),
             indexes: (is_whole && !link.covers_cluster).then(|| info.settings.indexes.clone()),
             link,
         })

@@ -20,5 +20,5 @@ pub(crate) use request::{expect_restore, record_no_restore};
 pub(crate) use restore::{restore, restore_at_start};
 pub(crate) use schedule::Schedule;
 pub(crate) use scratch::{ScratchDir, serve_privately};
-pub(crate) use summary::{about, missing_data, show_size};
+pub(crate) use summary::{about, missing_data, show_size, skipped_nodes};
 pub(crate) use take::backup;

@@ -12,6 +12,16 @@ pub(crate) fn missing_data(page: &Page) -> String {
     }
 }
 
+/// Returns a line for each node that took no part in a backup.
+pub(crate) fn skipped_nodes(page: &Page) -> String {
+    let line = |name| {
+        format!(
+            "{name} did not respond and was skipped: writes acknowledged with a smaller ack than their namespace's default may be missing\n"
+        )
+    };
+    page.parts.iter().flat_map(|parts| &parts.absent).map(line).collect()
+}
+
 /// Returns lines about the data that a restored store lacks, or nothing.
 pub(super) fn restore_warnings(settings: &Settings, source: &Source, restored: &Restored) -> String {
     let single_node_warning =

@@ -6,7 +6,7 @@ use super::encryption::Recipients;
 use super::location::Location;
 use super::read_ahead::read_ahead;
 use super::stream;
-use super::summary::{about, missing_data, show_size};
+use super::summary::{about, missing_data, show_size, skipped_nodes};
 use crate::ask::{HttpRequest, NodeClient};
 use crate::meter::ProgressMeter;
 use crate::output::{print_line, tell};
@@ -232,12 +232,7 @@ fn warnings(node: &NodeClient<'_>, page: &Page) -> Result<String, String> {
         ));
     }
 
-    let skipped = |name| {
-        format!(
-            "{name} did not respond and was skipped: writes acknowledged with a smaller ack than their namespace's default may be missing\n"
-        )
-    };
-    Ok(page.parts.iter().flat_map(|parts| &parts.absent).map(skipped).chain([missing_data(page)]).collect())
+    Ok(skipped_nodes(page) + &missing_data(page))
 }
 
 /// Returns whether the node belongs to a cluster of several nodes.

@@ -63,6 +63,27 @@ pub(crate) fn information(arguments: &[String]) -> Option<String> {
     }
 }
 
+/// Fails if a variable of Kvorum asks for a protection that the configuration does not give, since it is not read.
+fn refuse_unread_protection(configuration: &Configuration, translation: &Translation) -> Result<(), String> {
+    let has = |directive| configuration.value(directive).map(|value| value.is_some());
+    let has_users = has("aclfile")? || !translation.users.is_empty();
+    let has_login = has("requirepass")? || has_users;
+
+    for (variable, directive, is_given) in [
+        ("KVORUM_REQUIREPASS", "requirepass", has_login),
+        ("KVORUM_REQUIREPASS_FILE", "requirepass", has_login),
+        ("KVORUM_USERS_FILE", "aclfile", has_users),
+        ("KVORUM_TLS_CERTIFICATE", "tls-port", configuration.number("tls-port", 0)? != 0),
+    ] {
+        if !is_given && std::env::var_os(variable).is_some_and(|value| !value.is_empty()) {
+            return Err(format!(
+                "redis-server does not read {variable}: pass --{directive}, or unset the variable"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// The parts of a configuration of Redis that are not settings of Kvorum.
 pub(crate) struct RedisServer {
     translation: Translation,
@@ -81,6 +102,7 @@ impl RedisServer {
         let configuration = Configuration::read(arguments)?;
         let mut translation = Translation::of(&configuration)?;
         translation.files.is_in_place_of_valkey = is_valkey;
+        refuse_unread_protection(&configuration, &translation)?;
 
         let file = RedisConf::of(&configuration);
         let has_users_in_configuration = configuration.value("aclfile")?.is_none();

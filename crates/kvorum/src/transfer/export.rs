@@ -2,7 +2,7 @@
 //! moment. `docs/decisions/115-an-export-reads-a-backup.md` has the reasons.
 
 use super::{Console, endpoint};
-use crate::backup::ScratchDir;
+use crate::backup::{ScratchDir, skipped_nodes};
 use crate::meter::ProgressMeter;
 use crate::output::print_line;
 use crate::settings::Settings;
@@ -104,7 +104,9 @@ fn export_copy(
     let restored =
         restore_stream(&NodeParts::real()?, &mut backup, &copy.store(), &whole, &mut |done| meter.show(done));
     meter.end();
-    restored.map_err(|error| format!("cannot copy the data to {}: {error}", directory.display()))?;
+    let restored =
+        restored.map_err(|error| format!("cannot copy the data to {}: {error}", directory.display()))?;
+    skipped_nodes(&restored.page).lines().for_each(|line| console.note(line));
 
     // The export may have to begin again, so standard output gets only a complete file.
     let file = options.file.clone().unwrap_or_else(|| copy.store().join("export"));

@@ -97,6 +97,22 @@ impl Directory {
     }
 }
 
+/// Regression test: the server ignored the variable, and served without a password.
+#[test]
+fn a_variable_that_asks_for_protection_is_not_ignored() {
+    let directory = Directory::new();
+    for variable in
+        ["KVORUM_REQUIREPASS", "KVORUM_REQUIREPASS_FILE", "KVORUM_USERS_FILE", "KVORUM_TLS_CERTIFICATE"]
+    {
+        // Without the check, the missing directory ends the start with another error.
+        let output = run(directory.server("--dir absent").env(variable, "secret"));
+        assert!(String::from_utf8_lossy(&output.stderr).contains(variable), "{output:?}");
+    }
+
+    // A health check in the same container needs the variable.
+    Server::start(directory.server("--requirepass secret").env("KVORUM_REQUIREPASS", "secret"));
+}
+
 /// Regression test: only the text `0` stood for the default, so no client could use the socket.
 #[test]
 fn socket_permissions_of_zero_mean_the_default() {

@@ -135,7 +135,7 @@ impl User {
     }
 
     /// Returns whether this user can log in without a password.
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.on && self.nopass
     }
 

@@ -2,6 +2,7 @@
 
 use super::renewal;
 use crate::acl::audit::Event;
+use crate::acl::{DEFAULT, Rights};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
 use crate::shared::Shared;
@@ -27,6 +28,13 @@ const APPLICATION_COMMANDS: [&str; 2] = ["standby|status", "standby|wait"];
 impl Server for Shared {
     fn notify(&self, message: Publication) {
         self.publish(message, None);
+    }
+
+    fn is_open(&self) -> bool {
+        let table = self.acl.table();
+        let may_read = |rights: Arc<Rights>| find(b"get").is_some_and(|get| rights.may_read_everything(get));
+        table.user(&self.settings(), DEFAULT).is_some_and(|user| user.is_open())
+            && table.rights(DEFAULT).is_some_and(may_read)
     }
 
     /// Returns the rules of all users, for a standby to copy, each with whether that user may change users.

@@ -49,7 +49,7 @@ impl Site {
     }
 
     /// Returns a sentence about the keys that the standby of this primary would lack after a switch, if there are any.
-    /// A cache that may evict any key promises nothing, and does not count.
+    /// A cache that may evict any key promises nothing, and does not count. Without `max-size`, it evicts none.
     pub(crate) async fn loss_of_switch(&self, holder: &NamespaceInfo) -> Result<Option<String>> {
         if !holder.settings.link().covers_cluster {
             return Ok(None);
@@ -60,6 +60,9 @@ impl Site {
                 _ if is_available(&info.settings) => "is an available one",
                 Eviction::VolatileLru if is_unreplicated_cache(&info.settings) => {
                     "has volatile-lru, and the upgrade of both clusters is not finalized"
+                }
+                Eviction::AllKeysLru if info.settings.bytes_max.is_none() => {
+                    "has allkeys-lru, and no max-size that would make it a cache"
                 }
                 _ => continue,
             };

@@ -13,6 +13,10 @@ use std::sync::Arc;
 struct NoServer;
 
 impl Server for NoServer {
+    fn is_open(&self) -> bool {
+        true
+    }
+
     fn notify(&self, _: Publication) {}
 
     fn users(&self) -> BTreeMap<Text, UserRules> {

@@ -27,19 +27,21 @@ pub(super) struct UserList {
 
 /// Returns the changes that give this cluster the `source`'s users: the rules for each name, or `None` to delete it.
 /// Only `copied` users, which have come from the source earlier, are deleted. The `kept` users and this cluster's own
-/// administrators are never changed.
+/// administrators are never changed. An administrator who has the source's rules is the source's, and counts as copied.
 fn changes_of_users(
     own: &BTreeMap<Text, UserRules>,
     source: &BTreeMap<Text, Text>,
     copied: &BTreeSet<Text>,
     kept: &[Text],
 ) -> BTreeMap<Text, Option<Text>> {
-    let is_own_administrator =
-        |name| own.get(name).is_some_and(|user| user.is_administrator) && !copied.contains(name);
+    let is_own_administrator = |name, rules: &Text| {
+        own.get(name).is_some_and(|user| user.is_administrator && user.rules != *rules)
+            && !copied.contains(name)
+    };
 
     let mut rows = BTreeMap::new();
     for (name, rules) in source {
-        if !kept.contains(name) && !is_own_administrator(name) {
+        if !kept.contains(name) && !is_own_administrator(name, rules) {
             rows.insert(name.clone(), Some(rules.clone()));
         }
     }

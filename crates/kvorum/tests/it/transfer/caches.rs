@@ -55,6 +55,19 @@ fn a_switch_that_leaves_keys_behind_needs_a_flag() {
     east.switch_to(&mut west, " --force");
 }
 
+/// Regression test: the switch deleted the keys on both sides, although none would ever have been evicted.
+#[test]
+fn a_switch_needs_a_flag_to_discard_a_cache_without_a_limit() {
+    let mut east = Rig::new();
+    let mut west = Rig::new();
+    east.execute("CONFIG SET maxmemory-policy allkeys-lru; SET order 1");
+    east.link(&west, None);
+
+    east.expect("standby switch", 1, "lacks the keys of namespace 0");
+    east.execute("CONFIG SET maxmemory 10mb");
+    east.switch_to(&mut west, "");
+}
+
 /// Regression test: the first copy left the namespace out, so a promotion right after it lost the keys on both sides.
 #[test]
 fn volatile_lru_is_part_of_the_first_copy() {

@@ -1,7 +1,8 @@
 //! An export is one moment, and an import notices if it is incomplete.
 
 use super::limits::{call, on_one_and_three};
-use crate::process::{Reply, program};
+use crate::cluster::{Cluster, call_with_retry};
+use crate::process::{Reply, program, run};
 use crate::proxy::{Action, Proxy};
 use crate::rig::Rig;
 use serde_json::Value;
@@ -127,4 +128,20 @@ fn an_import_notices_that_its_source_is_written() {
         });
         target.expect(&format!("import redis://{}{flags}", redis.address), status, text);
     }
+}
+
+/// Regression test: only `kvorum backup` said so.
+#[test]
+fn an_export_names_a_node_that_its_backup_has_skipped() {
+    let cluster = Cluster::new(3);
+    let mut nodes = cluster.start_all();
+    call_with_retry(&mut nodes[0].connect(), &["SET", "key", "value"]);
+    nodes.remove(2).kill();
+
+    let address = nodes[0].resp.to_string();
+    let output = run(program().args(["export", "-", "--format", "jsonl", "--resp", &address]));
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("did not respond and was skipped"),
+        "{output:?}"
+    );
 }
