@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 /// The file in the data directory, with a fingerprint on each line.
-const RECORD: &str = "REDIS_FILES";
+pub(super) const RECORD: &str = "REDIS_FILES";
 
 /// The file in the data directory that lists the files which have all data of the store, each with its fingerprint. It
 /// exists from a stop that has written them until the next start. Release 0.5.0 does not remove it, so its first line says

@@ -2,6 +2,7 @@
 //! Redis can take its place again. A file that is not kept loses its name.
 
 mod append_only;
+mod in_use;
 mod kept;
 mod known;
 mod load;

@@ -1,6 +1,7 @@
 //! Decides at the start whether the data comes from the store or from the files of Redis.
 
-use super::{RedisFiles, STORE_PREFIX, append_only, known, load, outdated};
+use super::append_only::AppendOnlyFiles;
+use super::{RedisFiles, STORE_PREFIX, append_only, in_use, known, load, outdated};
 use crate::settings::Settings;
 use kvorum_engine::fs::{Fs as _, StdFs};
 use kvorum_node::backup::is_unused;
@@ -23,6 +24,14 @@ impl RedisFiles {
             is_unused(&StdFs, data).map_err(|error| format!("cannot open {}: {error}", data.display()))?;
         if is_new && !is_clustered {
             return self.load_new_store(settings, &used);
+        }
+
+        if let Some(path) = used.first().filter(|_| is_new) {
+            return Err(format!(
+                "a new node of a cluster cannot load {}. To begin with its data, start this node once without --peer, --peers \
+                 and --join; otherwise move it away",
+                path.display()
+            ));
         }
 
         // A node that has never had files of Redis is not concerned with them.
@@ -92,7 +101,20 @@ impl RedisFiles {
 
         let format = if source == self.dump { Format::Rdb } else { Format::Aof };
         // A failure clears the record, so that a store that is created here later is not assumed to have these files.
-        load::load(settings, source, format).inspect_err(|_| _ = known::record(data, &[]))
+        let loaded = self.check_not_written(data, source).and_then(|()| load::load(settings, source, format));
+        loaded.inspect_err(|_| _ = known::record(data, &[]))
+    }
+
+    /// Fails if a running Redis appends to `source`, or to a part of it if it is a manifest.
+    fn check_not_written(&self, data: &Path, source: &Path) -> Result<(), String> {
+        let idle = data.join(known::RECORD);
+        if source != self.manifest {
+            return in_use::check_not_written(source, &idle);
+        }
+
+        let log = AppendOnlyFiles { data: data.to_owned(), manifest: self.manifest.clone() };
+        let parts = log.parts().map_err(|error| format!("cannot read {}: {error}", source.display()))?;
+        parts.iter().try_for_each(|(_, part)| in_use::check_not_written(part, &idle))
     }
 
     /// Handles the `used` files beside an existing store. If the one that Redis would load has been replaced since it got

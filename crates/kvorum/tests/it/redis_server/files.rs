@@ -1,7 +1,8 @@
 //! The files that Redis would load are current or lose their names, and files that are put in their place are loaded.
 
 use super::{Directory, Server};
-use crate::process::{Client, Node, Reply, encode};
+use crate::cluster::Cluster;
+use crate::process::{Client, Node, Reply, command, encode, run};
 use kvorum_testkit::until;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -426,4 +427,31 @@ fn the_log_follows_appendonly_while_the_server_runs() {
     directory.cli("config set appendonly no");
     assert!(server.stop(Signal::TERM));
     assert!(!directory.path(MANIFEST).exists());
+}
+
+/// Regression test: a trial beside a running Redis deleted the file to which that was appending.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_log_of_a_running_redis_is_left_alone() {
+    let options = "--appendonly yes";
+    let directory = Directory::new();
+    fs::create_dir(directory.path("appendonlydir")).unwrap();
+    fs::write(directory.path(MANIFEST), "file appendonly.aof.1.incr.aof seq 1 type i\n").unwrap();
+    let mut log = fs::File::create(directory.path("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    log.write_all(&encode(&["SET", "k", "1"])).unwrap();
+
+    directory.assert_refused(options, "another program is writing");
+
+    drop(log);
+    let _server = directory.start(options);
+    assert_eq!(directory.cli("get k"), "1");
+}
+
+/// Regression test: the cluster began empty, and only the log of that node said so.
+#[test]
+fn a_new_node_of_a_cluster_does_not_ignore_a_dump() {
+    let directory = Directory::with_dump("1");
+    let cluster = Cluster::new(3);
+    let output = run(&mut command(&directory.path("."), &["--name", "n1", "--peers", &cluster.list()]));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("cannot load"), "{output:?}");
 }
