@@ -17,7 +17,7 @@ image:
   pullSecrets: []
 
 replicas: 3
-# The number of nodes that the cluster began with. Further pods join them, so that scaling a cluster of several restarts no pod.
+# The number of nodes that the cluster began with. Further pods join them, so scaling restarts no pod while these are a majority.
 founders: 3
 
 # A Secret with the key `password`. The default is the name of the StatefulSet. If it exists at the installation and lacks

@@ -74,8 +74,8 @@ podAntiAffinity:
 {{- $name := include "kvorum.fullname" . }}
 {{- $domain := printf "%s-nodes.$(POD_NAMESPACE).svc" $name }}
 {{- $peers := list }}
-{{- /* A pod that is alone in the list would found a second cluster after losing its volume. */}}
-{{- range until (int (max .Values.founders (min .Values.replicas 2))) }}
+{{- /* If the listed pods were a minority, they would found a second cluster after losing their volumes. */}}
+{{- range until (int (max .Values.founders (min .Values.replicas (add1 (div .Values.replicas 2))))) }}
 {{- $peers = append $peers (printf "%s-%d=%s-%d.%s:7379" $name . $name . $domain) }}
 {{- end }}
 peers: {{ join "," $peers | quote }}

@@ -91,8 +91,8 @@ def check_dependency(parent: Path) -> None:
 
 
 def check_founders() -> None:
-    """Regression test: a first pod that was alone in its list founded a second cluster after losing its volume."""
-    for replicas, listed in [(1, 1), (2, 2), (5, 2)]:
+    """Regression test: a minority of the pods founded a second cluster after losing their volumes."""
+    for replicas, listed in [(1, 1), (2, 2), (3, 2), (5, 3)]:
         pod = render(CHART, "--set", f"founders=1,replicas={replicas}")["StatefulSet", "shop"]["spec"]["template"]
         [peers] = [variable["value"] for variable in pod["spec"]["containers"][0]["env"] if variable["name"] == "KVORUM_PEERS"]
         assert len(peers.split(",")) == listed, peers
