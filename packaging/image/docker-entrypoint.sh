@@ -17,7 +17,7 @@ redis-server | valkey-server) ;;
 esac
 
 # shellcheck disable=SC2086 # Each variable holds several arguments.
-set -- "$@" ${REDIS_ARGS:-} ${VALKEY_EXTRA_FLAGS:-}
+set -- "$@" ${REDIS_ARGS:-} ${REDIS_EXTRA_FLAGS:-} ${VALKEY_EXTRA_FLAGS:-}
 
 # Returns whether any argument can give the server a password. The first one, unless it is a flag, is a configuration.
 may_set_password() {
@@ -27,11 +27,18 @@ may_set_password() {
   esac
 }
 
-# Bitnami's images take the password from these variables.
-if ! (shift && may_set_password "$@") && [ -n "${REDIS_PASSWORD:-}${REDIS_PASSWORD_FILE:-}${VALKEY_PASSWORD:-}${VALKEY_PASSWORD_FILE:-}" ]; then
-  echo "This image does not read REDIS_PASSWORD, VALKEY_PASSWORD or their _FILE forms, so the server would have no password." >&2
-  echo "Give the container the command 'redis-server --requirepass PASSWORD', or unset the variable." >&2
+refuse() {
+  echo "This image does not read $1, so the server would have no password." >&2
+  echo "Give the container the command 'redis-server --requirepass PASSWORD' or 'redis-server FILE.conf', or remove $1." >&2
   exit 1
+}
+
+# The images of Bitnami and of Redis Stack take passwords from these places.
+if ! (shift && may_set_password "$@"); then
+  for variable in REDIS_PASSWORD REDIS_PASSWORD_FILE REDIS_ACLFILE VALKEY_PASSWORD VALKEY_PASSWORD_FILE VALKEY_ACLFILE; do
+    eval "[ -z \"\${$variable:-}\" ]" || refuse "$variable"
+  done
+  [ ! -e /redis-stack.conf ] || refuse /redis-stack.conf
 fi
 
 if [ "$(id -u)" -eq 0 ]; then

@@ -27,7 +27,7 @@ def arguments(programs: Path, *command: str, **variables: str) -> list[str]:
     return start(programs, *command, **variables).stdout.split()[1:]
 
 
-@pytest.mark.parametrize("variable", ["VALKEY_EXTRA_FLAGS", "REDIS_ARGS"])
+@pytest.mark.parametrize("variable", ["VALKEY_EXTRA_FLAGS", "REDIS_EXTRA_FLAGS", "REDIS_ARGS"])
 def test_the_flags_of_a_variable_follow_those_of_the_server(programs: Path, variable: str) -> None:
     variables = {variable: "--requirepass *"}
     for command in ([], ["valkey-server"], [str(programs / "redis-server")]):
@@ -36,7 +36,7 @@ def test_the_flags_of_a_variable_follow_those_of_the_server(programs: Path, vari
     assert arguments(programs, "redis-cli", "ping", **variables) == ["ping"]
 
 
-@pytest.mark.parametrize("variable", ["REDIS_PASSWORD", "REDIS_PASSWORD_FILE", "VALKEY_PASSWORD", "VALKEY_PASSWORD_FILE"])
+@pytest.mark.parametrize("variable", ["REDIS_PASSWORD", "REDIS_PASSWORD_FILE", "VALKEY_PASSWORD", "VALKEY_PASSWORD_FILE", "REDIS_ACLFILE", "VALKEY_ACLFILE"])
 def test_a_password_that_nothing_reads_stops_the_start(programs: Path, variable: str) -> None:
     for words, flags in (((), ""), (("--appendonly", "yes"), ""), ((), "--maxmemory 1gb")):
         refused = start(programs, "redis-server", *words, VALKEY_EXTRA_FLAGS=flags, **{variable: "secret"})
