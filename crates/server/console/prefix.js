@@ -9,6 +9,7 @@ import { html, useEffect, useRef, useState } from "./vendor/htm/standalone.modul
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 
 const PART = 1000;
+const GROWTH_MAX = 1.5;
 
 /** Yields all keys with a prefix, page by page. @param {string} namespace @param {Bytes} prefix */
 async function* parts(namespace, prefix) {
@@ -35,10 +36,24 @@ export function DeletePrefix({ namespace, prefix, onClose, onChange }) {
     }
     set((before) => ({ ...before, step: "asking" }));
   };
+  /** Returns whether the prefix has far more keys by now than the user has confirmed. Some growth is normal. */
+  const hasGrown = async () => {
+    let all = 0;
+    for await (const keys of parts(namespace, prefix)) {
+      all += keys.length;
+      if (all > GROWTH_MAX * state.all || isStopped.current) break;
+    }
+    return all > GROWTH_MAX * state.all;
+  };
   const erase = async () => {
     let done = 0;
     let refused = "";
     set((before) => ({ ...before, step: "deleting" }));
+    if (await hasGrown()) {
+      type("");
+      set((before) => ({ ...before, step: "counting" }));
+      return tally();
+    }
     for await (const keys of parts(namespace, prefix)) {
       if (isStopped.current) break;
       if (keys.length === 0) continue;

@@ -23,6 +23,7 @@ const NAMED_MAX = 12;
 const DANGEROUS = new Map([
   ["FLUSHALL", "deletes all keys of all numbered databases"],
   ["FLUSHDB", "deletes all keys of this namespace"],
+  ["FT.DROPINDEX", "drops an index, and with DD deletes all its documents"],
   ["SHUTDOWN", "shuts down this node"],
   ["NAMESPACE DROP", "deletes a namespace with all its keys"],
   ["STANDBY FOLLOW", "replaces the keys of this namespace with those of its source"],

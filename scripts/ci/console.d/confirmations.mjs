@@ -28,6 +28,23 @@ async function prefix(keys) {
   for (const database of ["8", "9"]) assert.equal(cli("-n", database, "EXISTS", "old:1", "old:2", "old:3", "kept"), "4");
 }
 
+/** Regression test: "Delete 1 keys" also deleted all that had been written since the count. @type {Scenario} */
+async function grownPrefix(keys) {
+  const { page, cli } = keys;
+  cli("-n", "7", "SET", "grows:1", "v");
+  await keys.go("keys?ns=7&prefix=grows%3A");
+  await keys.press("Delete prefix …", "main");
+  await page.fill("dialog input", "grows:");
+
+  cli("-n", "7", "MSET", "grows:2", "v", "grows:3", "v");
+  await page.press("dialog input", "Enter");
+  await page.waitForSelector("text=Delete 3 keys");
+  assert.equal(cli("-n", "7", "EXISTS", "grows:1", "grows:2", "grows:3"), "3");
+  await page.fill("dialog input", "grows:");
+  await page.press("dialog input", "Enter");
+  await page.waitForSelector("text=3 of 3 deleted.");
+}
+
 /** Regression test: the confirmed command went to the namespace of the previous URL. @type {Scenario} */
 async function prompt(keys) {
   const { page, cli } = keys;
@@ -198,6 +215,7 @@ async function removal(keys, nodes, deletes) {
 /** @type {[string, Scenario][]} */
 const SCENARIOS = [
   ["Back ends the deletion of a prefix", prefix],
+  ["a prefix that has grown is confirmed anew", grownPrefix],
   ["a command is confirmed for one namespace, also in a transaction", prompt],
   ["a waiting line runs in the namespace at which it was typed", waitingLine],
   ["the drop of a namespace ends when that is created anew", recreated],
