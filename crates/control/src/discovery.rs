@@ -84,7 +84,7 @@ pub(super) fn obstacle_to_founding_alone(
         Some(Introduction { store, .. }) if *store == me => None,
         Some(Introduction { state: BootstrapState::New { voted: false, .. }, .. }) => None,
         Some(_) => Some(format!(
-            "this node has data, so it cannot join other nodes, and the node at {address} is not empty: start either this node or all others with an empty directory"
+            "this node has data, so it cannot join other nodes, and the node at {address} is not empty: start either this node or all others with an empty directory, and without `restore_from`"
         )),
     })
 }

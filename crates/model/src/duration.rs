@@ -23,6 +23,10 @@ pub fn duration_ms(text: &str) -> Option<u64> {
     loop {
         let (number, after) = rest.split_at(rest.find(|letter| !is_numeric(letter))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        // Elsewhere, this often means months.
+        if unit.trim() == "M" {
+            return None;
+        }
         let (_, unit_ms) = UNITS_MS.into_iter().find(|(name, _)| unit.trim().eq_ignore_ascii_case(name))?;
 
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -48,7 +52,7 @@ mod tests {
         for text in ["90m", "1h30m", "1.5H", "1h 29min 60s", "5400000ms"] {
             assert_eq!(duration_ms(text), Some(5_400_000), "{text}");
         }
-        for text in ["", "5", "h", "1h30", "-1h", "1.2.3s", "1w", "999999999999999d"] {
+        for text in ["", "5", "h", "1h30", "-1h", "1.2.3s", "1w", "1M", "999999999999999d"] {
             assert_eq!(duration_ms(text), None, "{text}");
         }
     }
