@@ -72,9 +72,13 @@ impl LeaderlessService {
         receipt: Option<Arc<Receipt>>,
     ) -> Result<Outcome> {
         let ack = wanted.ack.into();
+        let durability = match wanted.operation {
+            Operation::Write(_) => self.class_for_replicas(wanted.namespace, wanted.durability),
+            _ => wanted.durability,
+        };
+
         let outcome = loop {
-            let mut context =
-                RequestContext::for_client(wanted.namespace, &self.placement(), wanted.durability);
+            let mut context = RequestContext::for_client(wanted.namespace, &self.placement(), durability);
             context.receipt.clone_from(&receipt);
             let request = self.enter(wanted.clone(), context);
             if !request.is_over() {

@@ -221,7 +221,8 @@ impl LeaderlessService {
                 entry: hint.entry.clone(),
                 reason: WriteReason::Repair,
             };
-            let context = RequestContext::internal(hint.namespace, &placement);
+            let mut context = RequestContext::internal(hint.namespace, &placement);
+            context.durability = self.class_for_replicas(hint.namespace, None);
 
             // Drop hints older than the grace period: a tombstone that superseded the entry may have been
             // purged by now.

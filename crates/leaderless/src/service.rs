@@ -208,6 +208,12 @@ impl LeaderlessService {
         self.count_hint(round);
     }
 
+    /// Returns the durability class to request from the replicas of a write. If this node tells its client that the write is
+    /// synced, they must not apply a weaker default of their own.
+    pub(super) fn class_for_replicas(&self, namespace: u16, asked: Option<Durability>) -> Option<Durability> {
+        if self.is_synced(namespace, asked) { Some(Durability::Synced) } else { asked }
+    }
+
     /// Returns whether writes to a namespace are synced, given the durability class that their client has requested.
     pub(super) fn is_synced(&self, namespace: u16, asked: Option<Durability>) -> bool {
         self.host().is_some_and(|host| host.durability(namespace, asked) == Durability::Synced)

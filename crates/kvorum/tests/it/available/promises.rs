@@ -2,7 +2,7 @@
 
 use super::select;
 use crate::administration::{get, kvorum};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Node, Reply, http};
 use kvorum_testkit::until;
 
@@ -80,4 +80,32 @@ fn wait_counts_the_copies_that_exist() {
 
     nodes.push(cluster.start(2));
     assert_eq!(client.call(&["WAIT", "2", "0"]), Reply::Integer(2), "the hint has been delivered");
+}
+
+/// Regression test: replicas with a weaker default counted for `WAITAOF`, and lost the writes when they were killed.
+#[test]
+fn a_synced_write_is_synced_at_replicas_with_a_weaker_default() {
+    let cluster = Cluster::new(3);
+    let start_weak =
+        |number| cluster.start_with(number, &["--peers", &cluster.list(), "--durability", "buffered"]);
+    let nodes = [cluster.start(0), start_weak(1), start_weak(2)];
+    wait_formed(&nodes);
+
+    let mut client = select(&nodes[0], "entity");
+    let keys: Vec<_> = (0..20).map(|number| format!("k{number}")).collect();
+    for key in &keys {
+        until("a write succeeds", || client.call(&["SET", key, "v"]) == Reply::ok());
+    }
+    assert_eq!(
+        client.call(&["WAITAOF", "1", "2", "0"]),
+        Reply::Array(vec![Reply::Integer(1), Reply::Integer(2)])
+    );
+    nodes.into_iter().rev().for_each(Node::kill);
+
+    let nodes = [start_weak(1), start_weak(2)];
+    let mut client = select(&nodes[0], "entity");
+    for key in &keys {
+        until("a read succeeds", || !matches!(client.call(&["GET", key]), Reply::Error(_)));
+        assert_eq!(client.call(&["GET", key]), Reply::bulk("v"), "{key}");
+    }
 }
