@@ -19,6 +19,12 @@ const TICK: Duration = Duration::from_secs(1);
 
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
+/// How much longer than two intervals the other nodes wait for a backup before they report that it is missing.
+const OVERDUE_MARGIN: Duration = Duration::from_secs(20);
+
+/// The longest time between their looks at the bucket.
+const WATCH_EVERY_MAX: Duration = Duration::from_secs(600);
+
 /// How long a shutdown waits for a running backup to release its lock.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -60,6 +66,22 @@ impl Supervisor for Run {
 
     fn report(&self, trouble: &str) {
         self.node.set_backup_problem(Some(format!("the scheduled backup is delayed: {trouble}")));
+    }
+}
+
+/// Supervises a look at the bucket, which is not repeated after an error because the next one follows anyway.
+#[derive(Default)]
+struct Glance {
+    has_failed: AtomicBool,
+}
+
+impl Supervisor for Glance {
+    fn is_cancelled(&self) -> bool {
+        self.has_failed.load(Relaxed)
+    }
+
+    fn report(&self, _: &str) {
+        self.has_failed.store(true, Relaxed);
     }
 }
 
@@ -108,16 +130,18 @@ impl Schedule {
     fn run(&self, node: &Node, stopping: &Receiver<()>) {
         let mut wait = Duration::ZERO;
         let mut retry_delay = TICK;
+        let mut watched = Duration::ZERO;
         while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             let Some(id) = node.backup_id().filter(|_| node.runs_cluster_tasks()) else {
-                // This node is not responsible, so it reports nothing, and checks the bucket at once if it takes over.
-                node.set_backup_problem(None);
+                // This node is not responsible. It checks the bucket at once if it takes over.
+                self.watch_leader(node, &mut watched);
                 node.set_backup_verification(None);
                 wait = Duration::ZERO;
                 retry_delay = TICK;
                 continue;
             };
 
+            watched = Duration::ZERO;
             wait = wait.saturating_sub(TICK);
             if !wait.is_zero() {
                 continue;
@@ -143,6 +167,34 @@ impl Schedule {
                 }
             }
         }
+    }
+
+    /// Reports if the responsible node takes no backups, as it does without a word if it lacks `backup_to`. `watched` is
+    /// for how long another node has been responsible, in whole ticks.
+    fn watch_leader(&self, node: &Node, watched: &mut Duration) {
+        *watched += TICK;
+        let age_max = self.settings.every.saturating_mul(2).saturating_add(OVERDUE_MARGIN);
+        if *watched < age_max {
+            return node.set_backup_problem(None);
+        }
+        if !watched.as_secs().is_multiple_of(self.settings.every.min(WATCH_EVERY_MAX).as_secs().max(1)) {
+            return;
+        }
+
+        // If the bucket cannot be read, the responsible node says so.
+        let supervisor = Arc::new(Glance::default());
+        let listed = Repository::open(&self.settings, &self.url, supervisor).and_then(|all| all.backups());
+        let Ok(listed) = listed else { return };
+
+        let is_recent =
+            |taken_ms: &u64| Duration::from_millis(node.now_ms().saturating_sub(*taken_ms)) < age_max;
+        let problem = (!listed.times.iter().any(is_recent)).then(|| {
+            format!(
+                "{} has no recent backup: check that the leader of the control plane has this `backup_to`",
+                self.url
+            )
+        });
+        node.set_backup_problem(problem);
     }
 
     fn until_due(&self, node: &Node, newest_ms: u64) -> Duration {

@@ -117,6 +117,14 @@ def test_schedule(rig: Rig, count: int) -> None:
     assert rig.call(rig.restored(rig.url), "GET", "key") == "value"
 
 
+def test_leader_without_schedule(rig: Rig) -> None:
+    """Regression test: no backups were taken, and nothing said so."""
+    [leader] = rig.cluster.start(1)
+    follower = rig.cluster.add("--join", leader.peer, "--backup-to", rig.url, "--backup-every", "1s")
+    follower.start()
+    until("the follower reports it", 180, lambda: "has no recent backup" in poll(follower, "/v1/status"), every=1)
+
+
 def test_restart(rig: Rig) -> None:
     """The schedule continues from the bucket, and even the most detailed log has no secrets."""
     [node] = rig.cluster.start(1, "--backup-to", rig.url, "--log", "trace")
