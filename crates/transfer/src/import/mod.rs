@@ -12,6 +12,7 @@ use crate::data::record::{Item, Record, Sink};
 use crate::error::{Context as _, Result, fail};
 use crate::format::Format;
 use crate::namespaces::available_namespaces;
+use crate::remote::client::Client;
 use crate::remote::compare::Comparer;
 use crate::remote::connection::Endpoint;
 use crate::remote::fetch::Fetcher;
@@ -46,6 +47,10 @@ pub fn import(
         Source::Stdin => import.read_files(&Input::open(None, options, &loader, observer)?, loader),
         Source::Server(server) => import.read_server(server, loader),
     }
+}
+
+fn is_cut_off_replica(server: &Endpoint) -> Result<bool> {
+    Ok(Client::connect(server)?.info("replication")?.get("master_link_status") == "down")
 }
 
 struct Import<'i> {
@@ -179,6 +184,12 @@ impl<'i> Import<'i> {
             fail!(
                 "a scan misses keys that are renamed or written meanwhile, and this source does not show whether \
                  that happens: pass --scan to accept it, or use `kvorum migrate` for Redis and `kvorum export` for Kvorum"
+            );
+        }
+        if !self.options.accepts_writes && is_cut_off_replica(server)? {
+            fail!(
+                "the source is a replica without a link to its primary, so its keys may be old or missing: import from the \
+                 primary, or pass --scan to accept that"
             );
         }
         for note in &scanner.notes {

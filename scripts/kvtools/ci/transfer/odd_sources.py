@@ -207,4 +207,12 @@ def seed_dies_during_import(rig: Rig) -> None:
     assert rig.target()("DBSIZE") == 3000
 
 
-TESTS = [hidden_keyspace, slow_subscription, failover_of_redis_6, later_format, without_command, expiring_fields, dead_seed, seed_dies_during_import]
+def cut_off_replica(rig: Rig) -> None:
+    """Regression test: the import of a replica that had never reached its primary succeeded, without any keys."""
+    [port] = free_ports(1)
+    source = f"redis://{rig.redis('--replicaof', '127.0.0.1', str(port)).address}"
+    assert "without a link to its primary" in rig.run("import", source, status=1)
+    rig.run("import", source, "--scan")
+
+
+TESTS = [cut_off_replica, hidden_keyspace, slow_subscription, failover_of_redis_6, later_format, without_command, expiring_fields, dead_seed, seed_dies_during_import]
