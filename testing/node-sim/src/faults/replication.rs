@@ -2,7 +2,7 @@
 
 use crate::checks::health::rows;
 use crate::clients::http;
-use crate::clients::resp::Reply;
+use crate::clients::resp::{Command, Reply};
 use crate::clients::{Client, words};
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
@@ -12,7 +12,7 @@ use futures::future::join;
 use std::cell::Cell;
 use std::time::Duration;
 
-const ABSENT: &str = "ERR there is no namespace";
+const DONE: &[&str] = &["ERR namespace replication-", "ERR there is no namespace"];
 const RESTING_KEYS: usize = 100;
 const SAMPLE_KEYS: usize = 10;
 const STEP_PAUSE: Duration = Duration::from_millis(100);
@@ -26,8 +26,9 @@ pub(super) async fn change(cluster: &Cluster, mut rng: Rng) {
     let name = format!("replication-{}", rng.u32(..));
     let factors = rng.sample(&[1, 2, 3], 3);
     let mut operator = Client::new(cluster, &format!("{name}-operator"), "0");
+    operator.tolerated = DONE;
     let settings = words!["mode", "available", "durability", "synced", "replication", factors[0]];
-    operator.retry(&[[words!["NAMESPACE", "CREATE", name], settings].concat()]).await;
+    change_once(&mut operator, [words!["NAMESPACE", "CREATE", name], settings].concat()).await;
 
     let mut client = Client::new(cluster, &name, &name);
     client.workload = "replication";
@@ -52,14 +53,15 @@ pub(super) async fn change(cluster: &Cluster, mut rng: Rng) {
     let values = client.retry_all(&Vec::from_iter(keys.iter().map(|key| words!["GET", key]))).await;
     require_values(&client, &keys, &values);
     // The next fault may destroy a disk, which a single replica would not survive.
-    drop_namespace(&mut operator, &name).await;
+    change_once(&mut operator, words!["NAMESPACE", "DROP", name]).await;
 }
 
-async fn drop_namespace(client: &mut Client<'_>, name: &str) {
-    // An attempt whose outcome is unknown may have dropped it.
-    client.tolerated = &[ABSENT];
-    let is_gone = |replies: Vec<Reply>| replies[0].errors().iter().all(|error| error.starts_with(ABSENT));
-    while !client.attempt(&[words!["NAMESPACE", "DROP", name]]).await.is_some_and(is_gone) {
+/// Repeats a change of the namespaces until it has taken effect. An attempt with an unknown outcome may have made it, and
+/// the next one then fails with an error that begins with `DONE`.
+async fn change_once(client: &mut Client<'_>, command: Command) {
+    let is_done = |error: &&str| DONE.iter().any(|start| error.starts_with(start));
+    let commands = [command];
+    while !client.attempt(&commands).await.is_some_and(|replies| replies[0].errors().iter().all(is_done)) {
         client.sleep(STEP_PAUSE).await;
     }
 }
