@@ -166,6 +166,36 @@ fn each_start_has_exactly_the_configured_users() {
     directory.assert_refused("--requirepass s --user default on nopass", "switches `requirepass` off");
 }
 
+/// Regression test: the start deleted the stored users, and served without a login.
+#[test]
+fn a_store_with_lasting_users_is_not_opened_unasked() {
+    let directory = Directory::new();
+    let node = crate::process::Node::start(&directory.path("kvorum-data"), &[]);
+    node.connect().call(&["ACL", "SETUSER", "default", ">stored"]);
+    node.kill();
+    directory.assert_refused("", "restricts the user `default`");
+
+    // As in Redis, a password that a client gives this server ends with it.
+    let server = directory.start("--requirepass configured");
+    directory.cli("-a configured acl setuser default resetpass >passing");
+    drop(server);
+    let _server = directory.start("");
+    assert_eq!(directory.cli("ping"), "PONG");
+}
+
+/// Regression test: the limit of the file had no effect under `noeviction`, and evicted after the next start.
+#[test]
+fn a_rewrite_with_an_evicting_policy_writes_the_limit_in_force() {
+    let directory = Directory::new();
+    fs::write(directory.path("redis.conf"), "port 0\nunixsocket s\nmemory 256MiB\nmaxmemory 3mb\n").unwrap();
+    let _server = Server::start(&mut directory.command("redis-server", "redis.conf --loglevel nothing"));
+
+    for command in ["config set maxmemory 0", "config set maxmemory-policy allkeys-lru", "config rewrite"] {
+        assert_eq!(directory.cli(command), "OK");
+    }
+    assert!(fs::read_to_string(directory.path("redis.conf")).unwrap().contains("maxmemory 0\n"));
+}
+
 /// Regression test: loading a dump makes the store's epoch jump, which was taken for the sign of a restore.
 #[test]
 fn a_store_that_was_loaded_from_a_dump_does_not_count_as_restored() {

@@ -19,6 +19,10 @@ const OTHER_FILE: &str = "the users file is not the cluster's. Give this node th
 const TWO_PASSWORDS: &str = "the line for `default` in the users file lacks the password in `requirepass`. Add it there, or \
      remove one of the two";
 
+const WOULD_OPEN: &str = "the store restricts the user `default`, but the configuration does not, and each start has only the \
+     configured users. Give it `requirepass`, `aclfile` or `user` directives, which ACL LIST shows if the store is served with \
+     `kvorum --data`; or to open the server, pass --user default on nopass '~*' '&*' +@all";
+
 /// Changes to users: the new rules by user name, or `None` to delete the user.
 pub(crate) type Rows = BTreeMap<Text, Option<Text>>;
 
@@ -55,11 +59,16 @@ struct Entry {
 pub(crate) struct Record {
     password: Option<Entry>,
     users: BTreeMap<Text, Entry>,
+    /// Whether the last start has replaced all users with the configured ones, so that later changes were meant to end with
+    /// the process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_replaced_users: bool,
 }
 
 impl Record {
     /// Records `requirepass`, and the users file if there is one.
     pub(crate) fn note(&mut self, configured: &Configured) {
+        self.has_replaced_users = false;
         self.password = configured.password.clone().map(|hash| Entry { hash });
         if let Some(users) = &configured.users {
             self.note_file(users);
@@ -266,13 +275,21 @@ impl Configured {
         Ok(draft.rows())
     }
 
-    /// Returns the changes after which the users are exactly those of the configuration, as at a start of Redis.
-    pub(crate) fn replacement(&self, table: &UserTable) -> Rows {
+    /// Returns the changes after which the users are exactly those of the configuration, as at a start of Redis. Fails if
+    /// that would open a store whose users were meant to last, as they are with `kvorum` and were with release 0.5.0.
+    pub(crate) fn replacement(&self, table: &UserTable, record: Option<&Record>) -> Result<Rows, String> {
         let mut draft = Draft::of(table);
         draft.default = None;
         draft.origin_of_default.password.clone_from(&self.password);
         draft.load(self.users.as_ref().unwrap_or(&FileUsers::new()), |_| true);
-        draft.rows()
+
+        let is_restricted =
+            table.stored(DEFAULT).is_some_and(|user| user.text() != User::with_all_rights(None).text());
+        let is_lasting = !record.is_some_and(|record| record.has_replaced_users);
+        if is_restricted && is_lasting && draft.default.is_none() && self.password.is_none() {
+            return Err(WOULD_OPEN.to_owned());
+        }
+        Ok(draft.rows())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -35,8 +35,13 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
     }
 
     if settings.starts_with_configured_users {
-        store(shared, |table| Ok(configured.replacement(table))).await?;
-        update_record(shared, |record| record.note(&configured)).await;
+        let record = shared.acl.record.lock().clone();
+        store(shared, |table| configured.replacement(table, record.as_ref())).await?;
+        let note = |record: &mut Record| {
+            record.note(&configured);
+            record.has_replaced_users = true;
+        };
+        update_record(shared, note).await;
         warn_if_overridden(shared, &configured);
         shared.acl.trust.set_withheld(false);
     } else if shared.node.is_clustered() {

@@ -207,10 +207,16 @@ impl Session {
         }
 
         let values = maxmemory::pairs(&self.shared, self.namespace);
-        for (name, value) in values.into_iter().filter(|(name, _)| names.contains(name)) {
-            self.shared.audit.add(self.event("config_changed").with("object", name));
+        let (_, policy) = maxmemory::of(&self.shared, self.namespace);
+        for (name, value) in values {
+            let is_set = names.contains(&name);
+            if is_set {
+                self.shared.audit.add(self.event("config_changed").with("object", name));
+            }
+
             // The directive applies to all databases, so `CONFIG REWRITE` must not write the limit of a single namespace.
-            if is_for_all {
+            // With a policy that evicts, a limit in the file that has had no effect so far would evict at the next start.
+            if is_for_all && (is_set || !policy.is_off()) {
                 self.shared.changed_settings().insert(name, value);
             }
         }
