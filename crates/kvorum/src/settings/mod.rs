@@ -164,10 +164,11 @@ impl Settings {
     /// Reads all sources, in increasing order of precedence.
     pub(crate) fn load(sources: &Sources) -> Result<Settings, SettingsError> {
         let mut settings = Settings::defaults();
-        if let Some(file) = &sources.file {
-            settings.apply(&file::read(file)?)?;
-        }
-        settings.apply(&read_environment(&sources.environment)?)?;
+        let file = sources.file.as_ref().map_or(Ok(Vec::new()), |file| file::read(file))?;
+        settings.apply(&file)?;
+        let environment = read_environment(&sources.environment)?;
+        refuse_clearing(&file, &environment)?;
+        settings.apply(&environment)?;
         settings.apply(&read_flags(&sources.flags)?)?;
 
         if let Some(file) = &settings.requirepass_file {
@@ -277,6 +278,18 @@ fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assign
     };
 
     environment.iter().filter(|(name, value)| is_ours(name, value)).map(assignment).collect()
+}
+
+/// Fails if an empty variable would clear a value of the file, such as the password or the peers. A unit or a compose file
+/// produces such a variable by mistake, when it passes on one that is unset.
+fn refuse_clearing(file: &[Assignment], environment: &[Assignment]) -> Result<(), SettingsError> {
+    let is_in_file =
+        |name: &str| file.iter().any(|given| given.setting.name == name && !given.value.is_empty());
+    let clears = |variable: &&Assignment| variable.value.is_empty() && is_in_file(variable.setting.name);
+
+    let Some(variable) = environment.iter().find(clears) else { return Ok(()) };
+    let problem = "the variable is empty, and would clear the value in the settings file: unset it, or remove that value";
+    Err(SettingsError::new(&variable.place, problem.to_owned()))
 }
 
 /// Returns whether a variable is probably meant as a setting. Applications and scripts have their own with the same prefix,

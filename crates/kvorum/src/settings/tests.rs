@@ -175,6 +175,19 @@ fn a_secret_is_never_changed_or_shown() {
     }
 }
 
+/// Regression test: the node served without its password, or without its cluster.
+#[test]
+fn an_empty_variable_clears_no_value_of_the_file() {
+    for (line, variable) in
+        [("requirepass = 'pw'", "KVORUM_REQUIREPASS"), ("peers = 'a=127.0.0.1:1'", "KVORUM_PEERS")]
+    {
+        assert!(problem(Some(line), &[(variable, "")], &[]).contains(variable));
+
+        let (without_file, _folder) = sources(None, &[(variable, "")], &[]);
+        Settings::load(&without_file).unwrap();
+    }
+}
+
 #[test]
 fn a_password_and_its_file_override_each_other() {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -216,6 +229,7 @@ const PAGE_HEAD: &str = "# Configuration
 
 A setting can be given in a TOML file (`--config FILE` or `KVORUM_CONFIG`), in the environment and as a flag. A flag takes precedence over the
 environment, and that over the file. For example, `max_clients = 500`, `KVORUM_MAX_CLIENTS=500` and `--max-clients 500` give the same setting.
+An empty variable is an error if the file gives its setting a value.
 
 `kvorum config --print` shows the settings that these sources give, as a file. `SIGHUP` lets a node [read them again](../operations/administration.md#settings-signals-log).
 
