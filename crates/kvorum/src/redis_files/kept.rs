@@ -62,6 +62,7 @@ impl KeptFiles {
                 _ = fs::remove_file(path);
             }
         }
+        known::record_opening(data)?;
         files.mark_behind().map(|()| files)
     }
 

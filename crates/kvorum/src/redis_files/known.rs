@@ -17,6 +17,10 @@ pub(super) const RECORD: &str = "REDIS_FILES";
 /// which opening of the store it belongs to.
 const SAVED: &str = "REDIS_FILES_SAVED";
 
+/// The beginning of the name of an empty file, which ends with the number of the store's last opening. An older copy of the
+/// directory that is extracted over it replaces all other records, but not this one.
+const OPENED: &str = "REDIS_FILES_OPENED.";
+
 /// A snapshot ends with its checksum and a log only grows, so the length and both ends identify a file. Its time does not,
 /// because copying a volume changes that.
 const END_BYTES: u64 = 64 << 10;
@@ -57,7 +61,8 @@ pub(super) fn adopt(data: &Path, file: &Path) -> Result<(), String> {
 /// Records that these files have all data of the store. This must be revoked before the store takes another write.
 pub(super) fn record_saved(data: &Path, files: &[&Path]) -> Result<(), String> {
     let line = |path: &&Path| Ok(format!("{} {}", fingerprint(path)?, name_of(path).display()));
-    let lines: Result<Vec<_>, String> = [opening(data)].into_iter().chain(files.iter().map(line)).collect();
+    let first = opening(data).map(|number| number.to_string());
+    let lines: Result<Vec<_>, String> = [first].into_iter().chain(files.iter().map(line)).collect();
     write_lines(&data.join(SAVED), &lines?)
 }
 
@@ -75,14 +80,40 @@ pub(super) fn revoke_saved(data: &Path) -> Result<(), String> {
 pub(super) fn saved_fingerprint(data: &Path, path: &Path) -> Result<Option<String>, String> {
     let ending = format!(" {}", name_of(path).display());
     let lines = read_lines(&data.join(SAVED))?;
-    if lines.first() != Some(&opening(data)?) {
+    if lines.first() != Some(&opening(data)?.to_string()) {
         return Ok(None);
     }
     Ok(lines.iter().find_map(|line| line.strip_suffix(&ending)).map(str::to_owned))
 }
 
-fn opening(data: &Path) -> Result<String, String> {
-    kvorum_engine::opening_mark(&StdFs, data).map(|mark| mark.to_string()).map_err(|error| error.to_string())
+/// Records the present opening of the store, in place of the earlier ones.
+pub(super) fn record_opening(data: &Path) -> Result<(), String> {
+    let failed = |error: io::Error| format!("cannot write in {}: {error}", data.display());
+    for number in recorded_openings(data).map_err(failed)? {
+        fs::remove_file(data.join(format!("{OPENED}{number}"))).map_err(failed)?;
+    }
+    write_lines(&data.join(format!("{OPENED}{}", opening(data)?)), &[])
+}
+
+/// Returns whether an older copy of the store has been put over its files. The store is then a mixture of both.
+pub(super) fn has_older_copy_on_top(data: &Path) -> Result<bool, String> {
+    let present = opening(data)?;
+    let recorded =
+        recorded_openings(data).map_err(|error| format!("cannot read {}: {error}", data.display()))?;
+    Ok(recorded.contains(&present) && recorded.iter().any(|number| *number > present))
+}
+
+fn recorded_openings(data: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(data)? {
+        let name = entry?.file_name();
+        numbers.extend(name.to_str().and_then(|name| name.strip_prefix(OPENED)?.parse::<u64>().ok()));
+    }
+    Ok(numbers)
+}
+
+fn opening(data: &Path) -> Result<u64, String> {
+    kvorum_engine::opening_mark(&StdFs, data).map_err(|error| error.to_string())
 }
 
 /// Renames `replacement` to `part`, or without one removes `part`. That is `file` itself, or a part of the log whose

@@ -125,8 +125,11 @@ impl RedisFiles {
         let Some((source, others)) = used.split_first() else { return Ok(()) };
 
         match known::saved_fingerprint(data, source)? {
-            Some(saved) if saved == known::fingerprint(source)? => {}
+            Some(saved) if saved == known::fingerprint(source)? && !known::has_older_copy_on_top(data)? => {}
             Some(_) if self.server.is_some() => return self.replace_store(settings, used),
+            Some(_) if known::is_known(data, source)? => {
+                return Err(self.ambiguity(data, source, "someone has put back or copied"));
+            }
             _ if !known::is_known(data, source)? => {
                 return Err(self.ambiguity(data, source, "another program has written"));
             }

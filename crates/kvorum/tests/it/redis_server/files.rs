@@ -3,7 +3,7 @@
 use super::{Directory, Server};
 use crate::cluster::Cluster;
 use crate::process::{Client, Node, Reply, command, encode, run};
-use kvorum_testkit::until;
+use kvorum_testkit::{copy_directory, until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{Read, Write};
@@ -241,6 +241,25 @@ fn a_dump_that_is_put_back_is_restored() {
     assert_eq!(directory.cli("get k"), "later");
     let former = Node::start(&directory.path("replaced-kvorum-data-1"), &[]);
     assert_eq!(former.connect().call(&["GET", "other"]), Reply::bulk("1"));
+}
+
+/// Regression test: the archive brought back the store's records, but its newer log was replayed.
+#[test]
+fn an_archive_that_is_extracted_over_the_directory_is_restored() {
+    let directory = Directory::new();
+    let archive = Directory::new();
+    for value in ["archived", "later"] {
+        let server = directory.start("");
+        directory.cli(&format!("set k {value}"));
+        assert!(server.stop(Signal::TERM));
+        if value == "archived" {
+            copy_directory(&directory.path("."), &archive.path("."));
+        }
+    }
+
+    copy_directory(&archive.path("."), &directory.path("."));
+    let _server = directory.start("");
+    assert_eq!(directory.cli("get k"), "archived");
 }
 
 #[test]
