@@ -2,7 +2,6 @@
 //! scripts. A [`LocalStore`] is independent of other nodes, so modules that need only this can be read
 //! without the cluster code.
 
-use crate::base::codec::ErrorFormat;
 use crate::base::consistency::default_copies;
 use crate::base::known_users::UserCache;
 use crate::base::limits::{Limits, SCRIPTS_BYTES_MAX};
@@ -33,7 +32,7 @@ use kvorum_catalog::clock::{HybridClock, Time};
 use kvorum_catalog::full_disk::reserve_bytes;
 use kvorum_catalog::operations::Operations;
 use kvorum_catalog::system::System;
-use kvorum_catalog::version::{self, Feature};
+use kvorum_catalog::version;
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Clock, Sequence, Settings, Store, Tree, WalRetention};
@@ -47,6 +46,9 @@ use std::time::Duration;
 const FORMAT_WITH_ELEMENTS: u32 = 2;
 /// The format in which trees store their past apart from the present.
 const FORMAT_WITH_PAST: u32 = 3;
+
+/// The cluster version that allows `FORMAT_WITH_PAST`. A store that has not been migrated to it keeps its format.
+const VERSION_WITH_PAST: u16 = 6;
 
 /// The part of a node that needs no other node.
 pub struct LocalStore {
@@ -139,7 +141,7 @@ impl LocalStore {
             clock,
             namespaces: Arc::new(Table::open(&store, &found.namespaces, epoch)?),
             changing_namespaces: Mutex::new(()),
-            cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch, found.version)),
+            cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch)),
             key_counts: KeyCounts::new(settings.memory_bytes / 128),
             published_indexes: PublishedIndexes::default(),
             search_permits: SearchPermits::default(),
@@ -202,7 +204,6 @@ impl LocalStore {
             self.write_with_retry(&batch, Durability::Synced)?.wait()?;
 
             self.version.fetch_max(version, Relaxed);
-            self.cursors.lock().raise_version(version);
             self.raise_format();
         }
         Ok(())
@@ -211,7 +212,7 @@ impl LocalStore {
     /// Raises the data directory's format as far as the cluster version allows. The node also works without that, so a
     /// failure, as on a full disk, leaves it to the next call. Blocks.
     pub fn raise_format(&self) {
-        if self.has(Feature::SeparatePast)
+        if self.version() >= VERSION_WITH_PAST
             && let Err(error) = self.store.raise_format(FORMAT_WITH_PAST)
         {
             tracing::debug!("cannot raise the format of the data directory: {error}");
@@ -225,16 +226,6 @@ impl LocalStore {
             Some(_) => self.standalone_mode.guard(),
             None => Some(StandaloneGuard::without_cluster()),
         }
-    }
-
-    /// Returns whether the cluster version allows a feature.
-    pub(crate) fn has(&self, feature: Feature) -> bool {
-        feature.is_in(self.version())
-    }
-
-    /// Returns the form of errors that every node of the cluster can read.
-    pub fn error_format(&self) -> ErrorFormat {
-        if self.has(Feature::TypedErrors) { ErrorFormat::Typed } else { ErrorFormat::Untyped }
     }
 
     /// Returns whether the data directory's format supports storing each element of a collection as an entry.

@@ -68,7 +68,7 @@ pub struct Details {
     pub edits: Option<Vec<Edit>>,
 }
 
-/// The parts of a query that need cluster version 5.
+/// The further conditions of a query, and the details that it asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
     /// If there are any, a key must also begin with one of these prefixes.
@@ -119,13 +119,13 @@ pub struct FeedQuery {
     pub bytes_max: u64,
     /// `None` to return no values. Releases before 0.6.0 return only the values of this type.
     pub values_of: Option<ValueType>,
-    /// Further conditions and details. Without this, changes have no details.
-    pub wanted: Option<Wanted>,
+    /// Further conditions and details.
+    pub wanted: Wanted,
 }
 
 impl FeedQuery {
     fn selects(&self, key: &[u8]) -> bool {
-        let prefixes = self.wanted.as_ref().map_or(&[][..], |wanted| &wanted.prefixes);
+        let prefixes = &self.wanted.prefixes;
         !is_internal_key(key)
             && (prefixes.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix)))
     }
@@ -225,8 +225,10 @@ impl ShardHistory<'_> {
             Result::<_>::Ok(found.filter(Found::is_value).map(record_of))
         };
 
-        let detailed = query.wanted.as_ref().zip(versions);
-        if let Some((Wanted { patches: true, .. }, versions)) = detailed {
+        let wanted = &query.wanted;
+        if wanted.patches
+            && let Some(versions) = versions
+        {
             return Ok(Change {
                 kind: ChangeKind::Write,
                 value: self.patch(key, read()?, versions)?,
@@ -249,11 +251,11 @@ impl ShardHistory<'_> {
                 let length = string_bytes(&record.value, record.value_type);
                 if record.value_type != ValueType::PagedString && length <= query.bytes_max {
                     change.value = Some(Bytes::copy_from_slice(&record.value));
-                } else if query.wanted.is_some() {
+                } else {
                     change.details.value_bytes = Some(length);
                 }
             }
-        } else if let Some((wanted, versions)) = detailed
+        } else if let Some(versions) = versions
             && (wanted.cause || wanted.edits)
             && let Some(difference) =
                 self.difference(key, read()?, versions, ELEMENTS_BYTES_MAX, ELEMENTS_BYTES_MAX)?

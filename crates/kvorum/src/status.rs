@@ -154,10 +154,8 @@ fn tables(cluster: &Value, lists_shards: bool, now: u64) -> String {
         text.push_str(&table(&["NAMESPACE", "SHARDS", "LED", "REPLICAS", "COMING"], &by_namespace(shards)));
     }
 
-    // Before cluster version 4, every shard is a replica group of its own, so a table of groups would only
-    // repeat what `--shards` lists.
     let groups: Vec<_> = list(&cluster["groups"]).iter().map(group).collect();
-    if cluster["upgrade"]["version"].as_u64() >= Some(4) && !groups.is_empty() && !lists_shards {
+    if !groups.is_empty() && !lists_shards {
         text.push('\n');
         text.push_str(&table(&["GROUP", "LEADER", "MEMBERS"], &groups));
     }

@@ -276,7 +276,6 @@ impl LeaderlessReplica {
             }
             // A stale replica may have entries that were deleted elsewhere, which a repair would bring back.
             ReplicaRequest::Digests { .. }
-            | ReplicaRequest::DigestsWith { .. }
             | ReplicaRequest::LiveDigests { .. }
             | ReplicaRequest::List { .. }
             | ReplicaRequest::Fetch { .. }
@@ -359,9 +358,6 @@ impl LeaderlessReplica {
             ReplicaRequest::LiveDigests { index, peer, now_ms } => {
                 let digests = self.digests_of(Scope::LiveAt(*now_ms), *index, *peer, placement)?;
                 Ok((ReplicaResponse::Digests(digests), 0))
-            }
-            ReplicaRequest::DigestsWith { index, peer } => {
-                Ok((ReplicaResponse::Digests(self.digests(*index, *peer, placement)?), 0))
             }
             // This request is for a strong namespace, and is handled by the service.
             ReplicaRequest::StrongDigest { index, .. } => Err(Refusal::NoShard(*index)),

@@ -321,9 +321,7 @@ impl LeaderlessService {
         let mut time_left = until.saturating_duration_since(Instant::now());
         if matches!(
             ask,
-            ReplicaRequest::StrongDigest { at: Some(_), .. }
-                | ReplicaRequest::DigestsWith { .. }
-                | ReplicaRequest::LiveDigests { .. }
+            ReplicaRequest::StrongDigest { at: Some(_), .. } | ReplicaRequest::LiveDigests { .. }
         ) {
             time_left += SHARD_READ_TIME_MAX;
         }

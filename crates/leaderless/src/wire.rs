@@ -31,11 +31,8 @@ pub enum ReplicaRequest {
     /// Read one page of entries in key order, including tombstones, from `from` (exclusive unless `is_first`)
     /// to `end` (exclusive). An empty page marks the end.
     Range { from: Bytes, is_first: bool, end: Option<Bytes> },
-    /// Return the digests of a shard's slots, covering the entries that both the receiver and `peer` should
-    /// store.
-    DigestsWith { index: u16, peer: StoreId },
-    /// Like `DigestsWith`, but cover only the values that clients would read at the Unix time `now_ms`. Unlike
-    /// tombstones, those do not depend on how far a replica has purged.
+    /// Return the digests of a shard's slots that both the receiver and `peer` should store. They cover only the values
+    /// that clients would read at the Unix time `now_ms`, which do not depend on how far a replica has purged.
     LiveDigests { index: u16, peer: StoreId, now_ms: u64 },
     /// For a strong namespace, return the replica's applied index and the digest of its data at version `at`,
     /// excluding entries that have expired by `expired_ms`.
@@ -113,8 +110,7 @@ pub enum ReplicaResponse {
     Rebuilding,
     /// The request was not executed, because its version comes from a clock that is too far ahead.
     Ahead,
-    /// The keys or entries that a repair has asked for are in a damaged file. Earlier releases take this for a malformed
-    /// response, and so for a refusal.
+    /// The keys or entries that a repair has asked for are in a damaged file.
     Unreadable,
     /// The replica's applied index and the requested digest. The digest is `None` if the replica has not
     /// reached that version or no longer retains it.
@@ -220,11 +216,6 @@ fn put_request(ask: &ReplicaRequest, to: &mut BytesMut) {
         ReplicaRequest::Range { from, is_first, end } => {
             put_range(6, from, *is_first, end.as_deref(), to);
         }
-        ReplicaRequest::DigestsWith { index, peer } => {
-            to.put_u8(7);
-            to.put_u16_le(*index);
-            to.put_u64_le(peer.0);
-        }
         ReplicaRequest::StrongDigest { index, at, expired_ms } => {
             to.put_u8(8);
             to.put_u16_le(*index);
@@ -296,10 +287,6 @@ pub(crate) fn decode_request(mut from: Bytes) -> Read<(RequestHeader, ReplicaReq
         6 => {
             let (start, is_first, end) = range(&mut from)?;
             ReplicaRequest::Range { from: start, is_first, end }
-        }
-        7 => {
-            let index = from.try_get_u16_le().ok()?;
-            ReplicaRequest::DigestsWith { index, peer: StoreId(from.try_get_u64_le().ok()?) }
         }
         8 => {
             let index = from.try_get_u16_le().ok()?;

@@ -35,7 +35,6 @@ fn asks() -> Vec<ReplicaRequest> {
         ReplicaRequest::Status,
         ReplicaRequest::Range { from: Bytes::new(), is_first: true, end: Some("z".into()) },
         ReplicaRequest::Range { from: "a".into(), is_first: false, end: None },
-        ReplicaRequest::DigestsWith { index: 3, peer: StoreId(u64::MAX) },
         ReplicaRequest::LiveDigests { index: 3, peer: StoreId(u64::MAX), now_ms: 7 },
         ReplicaRequest::StrongDigest { index: 3, at: Some(7), expired_ms: 9 },
         ReplicaRequest::StrongDigest { index: 3, at: None, expired_ms: 9 },

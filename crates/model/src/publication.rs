@@ -16,8 +16,7 @@ const OVERHEAD_BYTES: u64 = 64;
 /// The payload of a message that invalidates all keys in client-side caches.
 const ANY: Bytes = Bytes::from_static(b"*");
 
-/// The prefix of the namespace's name in the payload of a client-side cache invalidation. Earlier releases
-/// send no namespace.
+/// The prefix of the namespace's name in the payload of a client-side cache invalidation.
 const IN: &[u8] = b"in ";
 
 /// The payload prefix that marks a client-side cache invalidation as already received by the other nodes.

@@ -169,12 +169,6 @@ impl ShardReplica {
         self.halted.is_none() && self.replica.role() == RoleName::Leader
     }
 
-    /// Returns whether this replica is the leader and the only voter, in which case an item is committed once
-    /// it is durable in the local store.
-    pub fn is_sole_voter(&self) -> bool {
-        self.halted.is_none() && self.replica.is_sole_voter()
-    }
-
     /// Returns the sequence of the last batch written for this group since the replica was opened.
     pub fn last_write(&self) -> Sequence {
         self.last_write

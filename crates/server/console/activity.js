@@ -36,7 +36,7 @@ const Missing = ({ of = [] }) => (of.length === 0 ? null : html`<${Notice} kind=
  * @property {number} pipeline
  */
 
-/** The total duration of a command. Nodes of earlier releases do not report its parts. @param {Slow} row */
+/** The total duration of a command. Its parts can all be zero. @param {Slow} row */
 const took = (row) => row.work_micros + row.disk_micros + row.commit_micros + row.forward_micros || row.micros;
 
 /** A column for one part of the duration; empty if the command did not wait for it. @param {string} title @param {(row: Slow) => number} of @returns {import("./parts.js").Column<Slow>} */

@@ -51,8 +51,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for S {}
 
 pub(crate) struct Connection {
     stream: BufReader<Box<dyn Stream>>,
-    /// Whether to ask for compressed replies, which a node of release 0.4.0 refuses.
-    pub(crate) compresses: bool,
 }
 
 impl Connection {
@@ -89,7 +87,7 @@ impl Connection {
             Box::new(socket)
         };
 
-        let mut connection = Connection { stream: BufReader::new(stream), compresses: true };
+        let mut connection = Connection { stream: BufReader::new(stream) };
         if login.user.is_some() || login.password.is_some() {
             let user = login.user.as_deref().unwrap_or("default");
             let password = login.password.unwrap_or_default();

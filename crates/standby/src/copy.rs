@@ -6,7 +6,7 @@ use crate::site::{Result, failure, text_of};
 use crate::target::{Target, Write};
 use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
-use kvorum_history::{Stamp, StoredPage};
+use kvorum_history::Stamp;
 use kvorum_model::{Cause, Code, ErrorReply};
 use kvorum_node::{Mode, NamespaceId, NamespaceInfo, NamespaceSettings, reach};
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Task<'_> {
         }
 
         let at = target.position.source;
-        if let Err(error) = self.copy_keys(&mut target, &mut peer, copy.id, at, &source).await {
+        if let Err(error) = self.copy_keys(&mut target, &mut peer, copy.id, at).await {
             if self.must_begin_again(&error).await {
                 // The next attempt continues from this newer state.
                 self.begin_copy(&mut target, &mut peer, &source).await?;
@@ -112,14 +112,13 @@ impl Task<'_> {
         peer: &mut Peer<'_>,
         namespace: NamespaceId,
         at: Point,
-        source: &Description,
     ) -> Result<()> {
         let mut writes = Vec::new();
         while let Some(from) = target.position.copy.clone() {
             let first_shard = from.shard;
             let is_progress = !writes.is_empty();
-            let (pages, written) =
-                tokio::join!(read_for_copy(peer, at, from, source), target.commit_in(namespace, writes));
+            let reading = peer.ask::<ShardPages>(Request::Shards { at, from, digests_at_ms: None });
+            let (pages, written) = tokio::join!(reading, target.commit_in(namespace, writes));
             let pages = written.and(pages)?;
             reach!("standby/page-copied");
 
@@ -159,21 +158,4 @@ impl Task<'_> {
         }
         Ok(())
     }
-}
-
-/// Reads the next keys of the source's state `at`, starting at `from`: several shards at once from a cluster, or one page
-/// from a single namespace.
-async fn read_for_copy(
-    peer: &mut Peer<'_>,
-    at: Point,
-    from: CopyPlace,
-    source: &Description,
-) -> Result<ShardPages> {
-    if source.link.covers_cluster {
-        return peer.ask(Request::Shards { at, from, digests_at_ms: None }).await;
-    }
-
-    // The source of a single namespace may run release 0.4.0, which does not know `Request::Shards`.
-    let page: StoredPage = peer.ask(Request::Copy { at, from }).await?;
-    Ok(ShardPages { shards: source.shards, pages: vec![page] })
 }

@@ -39,7 +39,7 @@ pub(crate) enum Request {
         #[serde(default)]
         bytes: u32,
     },
-    /// Returns a page of the keys of a shard.
+    /// Returns a page of the keys of a shard. Only release 0.5.0 sends it.
     Copy { at: Point, from: CopyPlace },
     /// Returns a page for each of the first keys. The first continues at `entry`, and only the last can be incomplete.
     Keys { at: Point, keys: Vec<Vec<u8>>, entry: Option<Vec<u8>> },
@@ -91,7 +91,7 @@ pub(crate) struct Description {
     /// `host:port` of the node that a sentinel of this cluster would name, if the cluster knows how clients reach it.
     #[serde(default)]
     pub(crate) address: Option<String>,
-    /// Whether the cluster answers [`Request::IdempotencyRecords`].
+    /// Whether the cluster answers [`Request::IdempotencyRecords`], which release 0.5.0 does only at cluster version 6.
     #[serde(default)]
     pub(crate) has_request_ids: bool,
     /// Why a standby cluster lacks the users of its source.

@@ -4,7 +4,7 @@ use crate::address::Address;
 use crate::compression::decompress;
 use crate::connection::Connection;
 use crate::messages::{Description, Request, to_json};
-use crate::site::{Result, Site, UNKNOWN_REQUEST, failure, text_of};
+use crate::site::{Result, Site, failure, text_of};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_execute::codec::Field;
@@ -175,8 +175,7 @@ impl<'s> Peer<'s> {
         Connection::open(&nodes[0], *uses_tls, namespace, self.site.credentials.clone()).await
     }
 
-    /// Sends a request as `STANDBY READ`, and returns the decompressed reply. Falls back to uncompressed replies on this
-    /// connection if the other node does not know compression.
+    /// Sends a request as `STANDBY READ`, and returns the decompressed reply.
     async fn read_from(&self, connection: &mut Connection, request: &Request) -> io::Result<Result<Bytes>> {
         let mut request = request.clone();
         // An address without a namespace stands for the whole cluster.
@@ -184,14 +183,10 @@ impl<'s> Peer<'s> {
             request = Request::Cluster(Box::new(request));
         }
 
-        if connection.compresses {
-            let compressed = to_json(&Request::Compressed(Box::new(request.clone())));
-            match connection.call(&[b"STANDBY", b"READ", &compressed]).await? {
-                Ok(reply) => return Ok(decompress(reply).await.ok_or_else(unreadable)),
-                Err(error) if text_of(&error) == UNKNOWN_REQUEST => connection.compresses = false,
-                Err(error) => return Ok(Err(error)),
-            }
-        }
-        connection.call(&[b"STANDBY", b"READ", &to_json(&request)]).await
+        let request = to_json(&Request::Compressed(Box::new(request)));
+        Ok(match connection.call(&[b"STANDBY", b"READ", &request]).await? {
+            Ok(reply) => decompress(reply).await.ok_or_else(unreadable),
+            Err(error) => Err(error),
+        })
     }
 }

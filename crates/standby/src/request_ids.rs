@@ -11,7 +11,6 @@ use crate::shard_pages::overlapping_shards;
 use crate::site::{Result, Site};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
-use kvorum_catalog::version::Feature;
 use kvorum_execute::history::{RequestPage, RequestRecord};
 use kvorum_node::{NamespaceId, has_test_mutation};
 use std::collections::BTreeMap;
@@ -60,15 +59,14 @@ impl Site {
     }
 
     /// Copies the request id records of all `members` (replicated namespaces) from a source that has stopped its writes
-    /// for a switch, so that a client's retry is not executed again here. Does nothing unless both clusters support that.
+    /// for a switch, so that a client's retry is not executed again here. Does nothing unless the source supports that.
     pub(crate) async fn copy_request_ids(
         &self,
         peer: &mut Peer<'_>,
         members: &Members,
         source: &Description,
     ) -> Result<()> {
-        let is_possible = source.has_request_ids && self.node.has_feature(Feature::CopiedRequestIds);
-        if !is_possible || has_test_mutation!("switch-forgets-request-ids") {
+        if !source.has_request_ids || has_test_mutation!("switch-forgets-request-ids") {
             return Ok(());
         }
 

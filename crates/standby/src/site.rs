@@ -11,9 +11,6 @@ use std::sync::Arc;
 
 pub(crate) type Result<T> = std::result::Result<T, ErrorReply>;
 
-/// The error for a request that a release does not know. Later releases recognise it, so it must not change.
-pub(crate) const UNKNOWN_REQUEST: &str = "this node does not know the request of the standby: upgrade it";
-
 /// A user of this cluster.
 pub struct UserRules {
     /// The rules, as `ACL LIST` shows them.

@@ -7,7 +7,7 @@ use crate::messages::{
 };
 use crate::page_size;
 use crate::peer::is_gone;
-use crate::site::{Result, Site, UNKNOWN_REQUEST, failure};
+use crate::site::{Result, Site, failure};
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Point, Role};
 use kvorum_catalog::version::Feature;
@@ -40,7 +40,8 @@ pub struct ReadState {
 impl ReadRequest {
     /// Parses the JSON argument of `STANDBY READ`. The wrappers `Compressed` and, inside it, `Cluster` become flags.
     pub fn parse(text: &[u8]) -> Result<ReadRequest> {
-        let request = serde_json::from_slice(text).map_err(|_| failure(UNKNOWN_REQUEST))?;
+        let unknown = |_| failure("this node does not know the request of the standby: upgrade it");
+        let request = serde_json::from_slice(text).map_err(unknown)?;
         let mut parsed = ReadRequest { request, is_compressed: false, is_for_cluster: false };
         if let Request::Compressed(inner) = parsed.request {
             parsed = ReadRequest { request: *inner, is_compressed: true, ..parsed };
@@ -127,13 +128,12 @@ impl Site {
                 let (namespace, stamp) = self.closed_state(holder, at, reads_own_past).await?;
                 encode(&self.read_shards(namespace, stamp, from, digests_at_ms).await?)
             }
-            Request::IdempotencyRecords { at, from } if self.node.has_feature(Feature::CopiedRequestIds) => {
+            Request::IdempotencyRecords { at, from } => {
                 encode(&self.read_request_ids(holder, at, from).await?)
             }
-            // These are wrappers, need a newer cluster version, or are answered only for a whole cluster.
+            // These are wrappers, or are answered only for a whole cluster.
             Request::Compressed(_)
             | Request::Cluster(_)
-            | Request::IdempotencyRecords { .. }
             | Request::Catalog { .. }
             | Request::Cut { .. }
             | Request::Forks
@@ -283,7 +283,7 @@ impl Site {
             follows: position.map(|position| (position.source, position.lag_ms(&self.node))),
             last_stamp,
             address: self.address_for_clients(&info),
-            has_request_ids: self.node.has_feature(Feature::CopiedRequestIds),
+            has_request_ids: true,
             users_error: if has_roster { self.users_error(&info) } else { None },
             follows_caches: is_whole,
             indexes: (is_whole && !link.covers_cluster).then(|| info.settings.indexes.clone()),

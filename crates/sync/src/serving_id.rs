@@ -7,9 +7,6 @@
 //! ```text
 //! cursor of a piece = 0xff · nonce u64 · number u64 · the driver's cursor
 //! ```
-//!
-//! The id is carried in the cursor for compatibility: replicas that run an older build return any cursor
-//! unread, and start from the beginning when they receive one whose first byte is not a transfer kind.
 
 use std::sync::Arc;
 
@@ -33,7 +30,7 @@ impl ServingId {
     }
 
     /// Splits a transfer's cursor into the id of the source's attempt to serve it and the I/O driver's read
-    /// position. A source that runs an older build sends no id.
+    /// position. A cursor without an id, as in a transfer's first fetch, is returned whole.
     pub(crate) fn split(cursor: &[u8]) -> (Option<ServingId>, &[u8]) {
         let marked = || {
             let (nonce, rest) = cursor.strip_prefix(&[MARK])?.split_first_chunk()?;
@@ -54,7 +51,7 @@ mod tests {
         let id = ServingId { nonce: u64::MAX, number: 7 };
         for cursor in [&b""[..], b"\x01some key of twenty bytes"] {
             assert_eq!(ServingId::split(&id.prepend_to(cursor)), (Some(id), cursor));
-            assert_eq!(ServingId::split(cursor), (None, cursor), "of an earlier build");
+            assert_eq!(ServingId::split(cursor), (None, cursor), "without an id");
         }
         assert_eq!(ServingId::split(b"\xffshort"), (None, &b"\xffshort"[..]));
     }

@@ -234,13 +234,6 @@ impl Replica {
         self.leading().is_some_and(|leader| leader.is_confirmed(&self.core, confirmation, depends_on))
     }
 
-    /// Returns whether this replica is the leader and the only voter, in which case an item is committed once
-    /// it is durable locally. The group may still have learners.
-    #[must_use]
-    pub fn is_sole_voter(&self) -> bool {
-        self.leading().is_some_and(|leader| leader.membership.new.as_slice() == [self.core.id])
-    }
-
     /// Returns the replicas that have acknowledged an item as durable, or `None` if this replica is not the
     /// leader. Learners and rebuilding replicas are not counted.
     #[must_use]

@@ -97,7 +97,7 @@ def main() -> None:
         for title, query in queries():
             checks.run(f"the panel {title}", lambda: prometheus.expect_data(query))
         for node in nodes:
-            text = node.get("/metrics?former=no", Accept="text/plain")
+            text = node.get("/metrics", Accept="text/plain")
             checks.run(f"the metrics of {node.name}", lambda: promtool("check", "metrics", input=text))
         checks.run("no critical alert", prometheus.expect_no_critical_alert)
     checks.finish()

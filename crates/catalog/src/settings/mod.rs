@@ -296,12 +296,6 @@ impl NamespaceSettings {
         }
     }
 
-    /// Returns for how long old versions are retained by their age alone, in milliseconds. From the cluster version that
-    /// has change records, the stored history says what is needed instead.
-    pub fn unrecorded_history_ms(&self, cluster_version: u16) -> u64 {
-        if Feature::History.is_in(cluster_version) { 0 } else { self.history_ms }
-    }
-
     /// Returns the feature that the cluster version must include before these settings may be stored. If they need
     /// several, it is one with the highest version. Returns `None` if every release can store them.
     pub fn feature(&self) -> Option<Feature> {

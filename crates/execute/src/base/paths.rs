@@ -18,7 +18,6 @@ pub enum ExecutionPath {
     Block,
     FollowerRead,
     AcrossGroups,
-    SoleReplica,
     LongScript,
     LongCommand,
     Paged,

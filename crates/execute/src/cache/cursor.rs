@@ -5,7 +5,7 @@
 //! cursor = shard index × stride + digest (below the stride; 0: start at the shard's first key)
 //! ```
 //!
-//! The stride keeps a cursor within the 14 digits that Lua prints of a number. Before cluster version 5 it is 2^43.
+//! The stride keeps a cursor within the 14 digits that Lua prints of a number. Before cluster version 5 it was 2^43.
 //!
 //! Nodes remember the keys of cursors that they have seen, up to a bound. Any other key is searched for
 //! among the keys of its shard, deleted ones included. If it is not found, the scan goes back to the start of a
@@ -20,7 +20,6 @@ use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::{NamespaceId, SHARDS_MAX};
 use kvorum_catalog::scan_cursors::{CURSOR_BITS, ScanCursors};
 use kvorum_catalog::settings::NamespaceSettings;
-use kvorum_catalog::version::Feature;
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::ErrorReply;
 use std::collections::BTreeSet;
@@ -58,7 +57,7 @@ pub struct Cursor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Layout {
     stride: u64,
-    /// The number of shards in a copy. Otherwise 0, which gives the cursors that nodes of earlier releases know.
+    /// The number of shards in a copy. Otherwise 0.
     seed: u64,
 }
 
@@ -96,8 +95,8 @@ impl Cursor {
         let shard = if key.is_some() || self.is_at_start() {
             self.shard()
         } else if self.layout.seed == 0 {
-            // The cursor may have been issued before an upgrade of the cluster, when each shard had `STRIDE_MAX`
-            // numbers. That gives the earliest shard to which it can belong.
+            // A scan continues across a restart, so the cursor may be from before cluster version 5, when each shard had
+            // `STRIDE_MAX` numbers. That gives the earliest shard to which it can belong.
             (self.number / STRIDE_MAX) as u16
         } else {
             // The cursor may be one of another layout, in which its shard has other keys.
@@ -127,24 +126,17 @@ impl Cursor {
 pub struct Cursors {
     random: fastrand::Rng,
     keys: ScanCursors,
-    /// The cluster version of the store.
-    version: u16,
     /// The ids of the namespaces that have replaced another as its copy.
     copies: BTreeSet<u16>,
 }
 
 impl Cursors {
-    pub(crate) fn new(seed: u64, version: u16) -> Cursors {
+    pub(crate) fn new(seed: u64) -> Cursors {
         Cursors {
             random: fastrand::Rng::with_seed(seed),
             keys: ScanCursors::default(),
-            version,
             copies: BTreeSet::new(),
         }
-    }
-
-    pub(crate) fn raise_version(&mut self, version: u16) {
-        self.version = self.version.max(version);
     }
 
     /// Returns a random number for choosing a random key.
@@ -160,12 +152,11 @@ impl Cursors {
     }
 
     /// Returns how the namespace's cursors are numbered: how many numbers each shard has (`stride`), and the seed of
-    /// the keys' digests. From cluster version 5 on, the stride is so small that Lua prints every cursor exactly.
+    /// the keys' digests. The stride is so small that Lua prints every cursor exactly.
     fn layout(&self, namespace: NamespaceId) -> Layout {
         let shards = u64::from(namespace.shards());
-        let short = STRIDE_MAX.min(SHORT_END / shards);
         Layout {
-            stride: if Feature::ShortCursors.is_in(self.version) { short } else { STRIDE_MAX },
+            stride: STRIDE_MAX.min(SHORT_END / shards),
             seed: if self.copies.contains(&namespace.id()) { shards } else { 0 },
         }
     }
@@ -173,8 +164,8 @@ impl Cursors {
     /// Decodes a `SCAN` cursor that a client sent. A cursor that lies beyond the last shard restarts the scan if another
     /// layout may have issued it, and otherwise points past the last shard, which ends the scan.
     ///
-    /// A cursor is its shard's index times the layout's `stride`, plus a digest of its key. The layout changes with an
-    /// upgrade of the cluster, or when a copy with other shards replaces the namespace.
+    /// A cursor is its shard's index times the layout's `stride`, plus a digest of its key. The layout changes when a
+    /// copy with other shards replaces the namespace.
     pub fn read(&self, namespace: NamespaceId, number: u64) -> Result<Cursor, ErrorReply> {
         if number >> CURSOR_BITS > 0 {
             return Err(ErrorReply::new("ERR invalid cursor"));
@@ -232,21 +223,21 @@ mod tests {
     #[test]
     fn a_cursor_encodes_its_position_in_14_digits() {
         for (namespace, position) in positions() {
-            let mut cursors = Cursors::new(1, 5);
+            let mut cursors = Cursors::new(1);
             let number = cursors.give(namespace, &position);
             assert!((1..SHORT_END).contains(&number), "{number}");
             let cursor = cursors.read(namespace, number).unwrap();
             assert_eq!(cursor.position(cursors.key(namespace, cursor)), position);
             assert_eq!(cursors.key(NamespaceId::new(41, Mode::Strong, namespace.shards()), cursor), None);
         }
-        assert!(Cursors::new(1, 5).read(NamespaceId::ZERO, 1 << 53).is_err());
+        assert!(Cursors::new(1).read(NamespaceId::ZERO, 1 << 53).is_err());
     }
 
     #[test]
     fn a_copy_knows_only_the_cursors_of_its_own_layout() {
         let copy = NamespaceId::new(41, Mode::Strong, 64);
         for ((namespace, position), is_copy) in positions().zip([false, true].into_iter().cycle()) {
-            let mut cursors = Cursors::new(1, 5);
+            let mut cursors = Cursors::new(1);
             cursors.copies.insert(copy.id());
             cursors.copies.extend(is_copy.then_some(namespace.id()));
             let number = cursors.give(namespace, &position);
@@ -259,14 +250,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_of_another_cluster_version_skips_no_key() {
-        for ((namespace, position), (issued, read)) in positions().zip([(4, 5), (5, 4)].into_iter().cycle()) {
-            let mut cursors = Cursors::new(1, issued);
-            let number = cursors.give(namespace, &position);
-            cursors.version = read;
-            let cursor = cursors.read(namespace, number).unwrap();
-            let continued = cursor.position(cursors.key(namespace, cursor));
-            assert!(continued == position || continued.after.is_none() && continued.shard <= position.shard);
+    fn a_cursor_from_before_cluster_version_5_skips_no_key() {
+        let layout = Layout { stride: STRIDE_MAX, seed: 0 };
+        for (namespace, position) in positions() {
+            let digest = position.after.as_ref().map_or(0, |key| layout.digest(key));
+            let number = u64::from(position.shard) * STRIDE_MAX + digest;
+
+            let cursor = Cursors::new(1).read(namespace, number).unwrap();
+            assert!(cursor.position(None).shard <= position.shard);
         }
     }
 }

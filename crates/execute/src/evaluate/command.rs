@@ -7,8 +7,7 @@ use crate::base::limits::{check_size, effects_bytes};
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
-use kvorum_catalog::version::Feature;
-use kvorum_model::{DataFn, Effect, Effects, Flags, Group, Pace, Reply, Stop, ValueType, View};
+use kvorum_model::{DataFn, Effect, Effects, Flags, Group, Pace, Reply, Stop, View};
 
 /// The state of the node that a data command depends on, apart from the data.
 pub(super) struct CommandEnv<'e> {
@@ -86,7 +85,6 @@ impl CommandEnv<'_> {
 
         if !effects.is_empty() {
             check_size(&self.local.limits, effects)?;
-            self.check_types_are_enabled(effects)?;
 
             let namespace = self.local.namespaces.get(self.namespace.id());
             effects.note_space_use(call.admission.disk_use(spec, effects, namespace));
@@ -101,18 +99,6 @@ impl CommandEnv<'_> {
             }
         }
         Ok(reply)
-    }
-
-    /// Refuses values of a type that an earlier release would lose, while the data may still go back to one.
-    #[inline]
-    fn check_types_are_enabled(&self, effects: &Effects<'_>) -> Result<(), Stop> {
-        let has_new_type = |effect: &Effect<'_>| {
-            matches!(effect, Effect::Put { value_type: ValueType::Json | ValueType::Bloom, .. })
-        };
-        if effects.as_slice().iter().any(has_new_type) {
-            Feature::Documents.check(self.local.version()).map_err(|error| error.error_reply())?;
-        }
-        Ok(())
     }
 
     /// Runs a command with as much work as `pacing` allows, or without a limit if there is no `pacing`. A script has

@@ -9,8 +9,8 @@ use xxhash_rust::xxh3::Xxh3;
 /// How a command that runs a script is identified.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScriptForm {
-    /// By all its words, as before cluster version 6. They can differ between two attempts, because a node adds the
-    /// rules of a restricted user, and replaces a digest by the text if it knows the script.
+    /// By all its words, as in the records that were stored before cluster version 6. The words can differ between two
+    /// attempts, because a node adds the rules of a restricted user, and replaces a digest by the text.
     AsForwarded,
     /// By the digest of the script or the name of the function, and by the arguments.
     Canonical,

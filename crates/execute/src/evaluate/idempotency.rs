@@ -14,38 +14,25 @@ use super::idempotency_record::{IDEMPOTENCY_MS, is_own};
 use super::site::Read;
 use super::transaction::WatchedKey;
 use super::view::stop;
-use crate::base::codec::{ErrorFormat, Reader, reply, reply_bytes};
-use crate::local_store::LocalStore;
+use crate::base::codec::{Reader, reply, reply_bytes};
 use crate::namespaces::Databases;
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardId};
 use kvorum_engine::{Cached, Found, View};
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run, Stop, expired_since};
 
 impl IdempotencyRecord {
     /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`. It holds their `reply`,
-    /// and a fingerprint by which a retry is told from another request. Scripts get their canonical fingerprint only if
-    /// the cluster version allows it. The record expires sooner if the server itself has generated the key.
-    pub(super) fn new(
-        key: &[u8],
-        requests: &[Request<'_>],
-        reply: &Reply,
-        local: &LocalStore,
-        now_ms: u64,
-    ) -> IdempotencyRecord {
-        let form = if local.has(Feature::ScriptFingerprints) {
-            ScriptForm::Canonical
-        } else {
-            ScriptForm::AsForwarded
-        };
+    /// and a fingerprint by which a retry is told from another request. The record expires sooner if the server itself
+    /// has generated the key.
+    pub(super) fn new(key: &[u8], requests: &[Request<'_>], reply: &Reply, now_ms: u64) -> IdempotencyRecord {
         let retention_ms = if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS };
         let expires_at = now_ms.saturating_add(retention_ms);
         IdempotencyRecord {
             key: key.to_vec(),
-            value: encode(fingerprint(requests, form), reply, local.error_format()),
+            value: encode(fingerprint(requests, ScriptForm::Canonical), reply),
             expires_at,
         }
     }
@@ -146,7 +133,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let (_, key) = self.idempotency_key?;
         let (namespace, routing_key) = self.routing_key(requests, watched)?;
 
-        let record = IdempotencyRecord::new(key, requests, reply, self.view.local, self.view.now_ms);
+        let record = IdempotencyRecord::new(key, requests, reply, self.view.now_ms);
         Some((shard_of(namespace, routing_key), record))
     }
 
@@ -185,16 +172,16 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 
 /// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
 /// again.
-fn encode(fingerprint: u128, answer: &Reply, format: ErrorFormat) -> Vec<u8> {
+fn encode(fingerprint: u128, answer: &Reply) -> Vec<u8> {
     let mut buffer = BytesMut::with_capacity(size_of::<u128>() + reply_bytes(answer) as usize);
     buffer.put_u128_le(fingerprint);
 
     if answer.is_publishing() {
         let mut bare = answer.clone();
         bare.take_messages(&mut Vec::new());
-        reply::put(&bare, format, &mut buffer);
+        reply::put(&bare, &mut buffer);
     } else {
-        reply::put(answer, format, &mut buffer);
+        reply::put(answer, &mut buffer);
     }
     buffer.into()
 }
@@ -225,7 +212,7 @@ mod tests {
         assert_eq!(incr, of(&[b"incr", b"k"]));
         assert_ne!(incr, of(&[b"INCR", b"K"]));
         assert_ne!(of(&[b"SET", b"ab", b"c"]), of(&[b"SET", b"a", b"bc"]));
-        let record = Bytes::from(encode(incr, &Reply::Integer(7), ErrorFormat::Typed));
+        let record = Bytes::from(encode(incr, &Reply::Integer(7)));
         assert_eq!(decode(&record, incr), Some(Reply::Integer(7)));
         assert_eq!(decode(&record, incr + 1), None);
         assert_eq!(decode(&record.slice(..record.len() - 1), incr), None);

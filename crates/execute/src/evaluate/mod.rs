@@ -46,6 +46,5 @@ pub(crate) use site::Isolation;
 pub(crate) use snapshot_view::SnapshotView;
 pub(crate) use standalone::chunk_progress::ChunkProgress;
 pub(crate) use standalone::local::LocalEvaluation;
-pub(crate) use standalone::multi_shard::Proposed;
 pub(crate) use standalone::plan::Plan;
 pub(crate) use transaction::TransactionResult;

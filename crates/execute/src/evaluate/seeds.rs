@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn a_command_keeps_its_seed_when_those_before_it_are_done() {
-        let random = Mutex::new(Cursors::new(1, kvorum_catalog::version::NEWEST));
+        let random = Mutex::new(Cursors::new(1));
         let seeds = Seeds::default();
         assert_eq!(seeds.first(3), None, "nothing was drawn");
         let [second, third] = [1, 2].map(|index| seeds.of(index, &random));

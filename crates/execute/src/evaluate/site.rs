@@ -74,9 +74,6 @@ pub(crate) trait Site {
     /// Returns whether a script may access a key, or all keys if `key` is `None`.
     fn is_held(&self, namespace: NamespaceId, key: Option<&[u8]>) -> bool;
 
-    /// Returns whether a script can be run again with access to all shards.
-    fn can_hold_all(&self) -> bool;
-
     /// Like [`Site::pending_reads`], for a shard.
     fn pending_reads_in(&self, shard: ShardId) -> Option<&PendingReads>;
 }

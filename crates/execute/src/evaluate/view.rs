@@ -356,7 +356,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Requests the latches of all shards in order to reach `key`, or returns an error if they cannot be had. `None`
     /// stands for all keys.
     pub(super) fn stop_for_shards(&self, key: Option<&[u8]>) -> Stop {
-        if self.site.can_hold_all() && !self.fetched.all_shards {
+        if !self.fetched.all_shards {
             return self.stop_for(Needs::AllShards);
         }
 

@@ -153,8 +153,7 @@ fields!(enum ChangeKind {
     3 => Flush {},
 });
 
-/// Encodes two optional fields with one byte of flags. Without the second, that is the encoding of the first alone,
-/// which release 0.3.0 reads.
+/// Encodes two optional fields with one byte of flags.
 fn put_extended(first: Option<&impl Field>, second: Option<&impl Field>, to: &mut BytesMut) {
     let flags = u8::from(first.is_some()) | u8::from(second.is_some()) << 1;
     Field::put(&flags, to);
@@ -178,13 +177,18 @@ fn get_extended<A: Field, B: Field>(from: &mut Reader) -> Result<(Option<A>, Opt
 impl Field for FeedQuery {
     fn put(&self, to: &mut BytesMut) {
         (self.count, self.bytes_max).put(to);
-        put_extended(self.values_of.as_ref(), self.wanted.as_ref(), to);
+        put_extended(self.values_of.as_ref(), Some(&self.wanted), to);
     }
 
     fn get(from: &mut Reader) -> Result<Self, DecodeError> {
         let (count, bytes_max) = Field::get(from)?;
         let (values_of, wanted) = get_extended(from)?;
-        Ok(FeedQuery { count, bytes_max, values_of, wanted })
+        Ok(FeedQuery {
+            count,
+            bytes_max,
+            values_of,
+            wanted: wanted.ok_or(DecodeError("the details of a query"))?,
+        })
     }
 }
 

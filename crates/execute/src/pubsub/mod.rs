@@ -301,11 +301,6 @@ impl PubSub {
         Ok(Bytes::new())
     }
 
-    /// Returns whether a node supports pub/sub messages, which it shows by reporting its own subscriptions.
-    pub fn is_understood_by(&self, store: StoreId) -> bool {
-        self.subscriptions.read().others.contains_key(&store)
-    }
-
     /// Records that another node has become reachable or unreachable. Its subscriptions are kept until it
     /// reports new ones, because these may have arrived before this call.
     pub fn reach(&self, store: StoreId, up: bool) {

@@ -56,7 +56,7 @@ struct Peer {
     /// Whether a subscription update is in flight to the peer. The next one is sent after its confirmation.
     is_update_in_flight: bool,
     /// Set from the peer's refusal of a subscription update until the next retry. No subscriber waits for
-    /// such a peer: nodes of earlier releases refuse every update.
+    /// such a peer, which may refuse every update.
     has_refused: bool,
     held: HeldMessages,
 }

@@ -160,7 +160,6 @@ async fn no_subscriber_waits_for_a_node_of_an_earlier_release() {
     assert!(pubsub.parts().is_empty(), "it is left alone for a while");
     pubsub.retry_refused();
     assert_eq!(pubsub.parts().len(), 1);
-    assert!(!pubsub.is_understood_by(STORES[1]));
 }
 
 #[tokio::test(start_paused = true)]

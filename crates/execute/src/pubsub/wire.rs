@@ -5,8 +5,6 @@
 //! entry   := topic (1) · subscribers (8) · name: length (4) · bytes
 //! message := version 1 (1) · audience (1) · channel: length (4) · bytes · content to the end    a message
 //! ```
-//!
-//! Nodes of earlier releases refuse calls of version 3, and so are never sent a message.
 
 use super::names::Topic;
 use crate::base::codec::{DecodeError, Reader, put_bytes};

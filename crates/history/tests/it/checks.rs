@@ -3,7 +3,7 @@
 use super::namespace::{Event, KEYS, Namespace, shard_of};
 use kvorum_catalog::keys::user_key;
 use kvorum_engine::Found;
-use kvorum_history::{Change, ChangeKind, FeedQuery, Position, ShardHistory, Stamp, feed};
+use kvorum_history::{Change, ChangeKind, FeedQuery, Position, ShardHistory, Stamp, Wanted, feed};
 use kvorum_model::ValueType;
 use std::fmt::Debug;
 use std::str::FromStr;
@@ -18,7 +18,7 @@ fn event(change: &Change) -> Event {
 }
 
 fn query(count: u64) -> FeedQuery {
-    FeedQuery { count, bytes_max: 1 << 20, values_of: Some(ValueType::String), wanted: None }
+    FeedQuery { count, bytes_max: 1 << 20, values_of: Some(ValueType::String), wanted: Wanted::default() }
 }
 
 pub(crate) fn a_state(namespace: &mut Namespace, closed: Stamp) {

@@ -132,7 +132,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Sets the value of a key and returns the previous value."),
     spec("getdel", 2, getdel)
         .key(RW_ACCESS_DELETE)
-        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::REPORTS_MISSES).with(Flags::TAKES))
+        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::REPORTS_MISSES))
         .arguments(&[KEY])
         .available(Available::No)
         .docs("6.2.0", "Returns the value of a key and deletes it."),

@@ -33,11 +33,6 @@ impl Flags {
     pub(crate) const REPORTS_MISSES: Flags = Flags(1 << 18);
     /// A stream command that can end the wait of `XREAD` or `XREADGROUP`.
     pub(crate) const WAKES_READERS: Flags = Flags(1 << 19);
-    /// The command consumes the data that it returns, as a pop does: repeating it after a lost reply would
-    /// consume other data, and the data in the lost reply would never reach the client. Below cluster version 5,
-    /// such a command gets an idempotency key when it is forwarded. Blocking pops do not need the flag, because the server
-    /// assigns their idempotency keys while they wait.
-    pub const TAKES: Flags = Flags(1 << 20);
     /// The command does not wait for an in-flight write of its key. Instead, its reply includes a
     /// [`Label`](crate::Label) that says whether there is one.
     pub const LABELLED: Flags = Flags(1 << 21);

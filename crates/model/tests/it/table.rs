@@ -122,18 +122,6 @@ fn flags_are_consistent_with_how_a_command_runs() {
     }
 }
 
-/// Regression test: `HGETDEL` got no idempotency key, because it was missing from the server's own list of
-/// the commands that consume the data that they return.
-#[test]
-fn pops_and_hgetdel_are_flagged_as_taking_data() {
-    let taking: Vec<_> = all().filter(|spec| spec.flags.has(Flags::TAKES)).map(|spec| spec.name).collect();
-    assert_eq!(
-        taking.join(" "),
-        "getdel hgetdel lpop rpop lmpop lmove rpoplpush spop zpopmin zpopmax zmpop xreadgroup json.arrpop"
-    );
-    assert_eq!(Flags::TAKES.names().count(), 0, "COMMAND shows an internal flag");
-}
-
 #[test]
 fn keys_are_found_in_every_form() {
     let keys = |words: &[&[u8]]| {

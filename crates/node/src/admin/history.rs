@@ -2,7 +2,6 @@
 
 use crate::node::Inner;
 use kvorum_catalog::clock::TrustedTime;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Result, ShardId, has_test_mutation};
 use kvorum_execute::namespaces::Namespace;
 use kvorum_history::may_have_history;
@@ -27,10 +26,6 @@ impl Inner {
 
     /// Returns the length of the history that a namespace should record, in milliseconds.
     pub(crate) fn wanted_history_ms(&self, namespace: u16) -> u64 {
-        if !Feature::History.is_in(self.cluster_version()) {
-            return 0;
-        }
-
         // A node can begin to lead before it has stored the settings of the map that nominated it. It must not then
         // discard a history because of an older setting.
         let map = match self.cluster.get() {

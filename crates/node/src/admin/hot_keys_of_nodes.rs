@@ -5,8 +5,6 @@
 //! request  := version 4 (1)                             a call on the `Forward` channel
 //! response := the keys, as JSON
 //! ```
-//!
-//! Nodes of earlier releases refuse it.
 
 use crate::admin::servers;
 use crate::node::Node;

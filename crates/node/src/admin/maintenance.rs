@@ -6,7 +6,6 @@ use crate::repair::{self, Scrubber};
 use bytes::Bytes;
 use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::has_test_mutation;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Sequence, Tree, Version};
 use kvorum_execute::history::adjust_windows;
@@ -243,14 +242,12 @@ impl Inner {
         trims_by: TrustedTime,
     ) -> Result<()> {
         let settings = namespace.settings();
-        let version = self.cluster_version();
-        let history_ms = settings.unrecorded_history_ms(version);
         // Expired data is kept longer while the namespace holds expiry, or in a standby, whose source may have
         // renewed it.
         let passed = passed.at_most(self.namespaces.discard_time(namespace.id().id(), u64::MAX));
         let is_strong = settings.mode == Mode::Strong;
 
-        if is_strong && Feature::History.is_in(version) {
+        if is_strong {
             if let Err(error) = self.measure_history(namespace) {
                 tracing::debug!("cannot measure the history: {error}");
             }
@@ -274,13 +271,13 @@ impl Inner {
                     tree.set_tombstone_floor(self.hybrid.floor(grace.unix_ms()))?;
                 }
             } else if is_standalone {
-                self.upkeep_of_standalone(shard, tree, synced, history_ms, passed)?;
+                self.upkeep_of_standalone(shard, tree, synced, passed)?;
             } else if self.namespaces.first_of_group(id).is_some_and(|(first, _)| first == id) {
                 // One replica serves a whole group of shards, so this runs only for the group's first shard.
                 if let Err(error) = self.upkeep_of_group_history(id, trims_by) {
                     tracing::debug!(?id, "cannot read the history: {error}");
                 }
-                self.upkeep_of_replica(id, history_ms, passed);
+                self.upkeep_of_replica(id, passed);
             }
         }
         Ok(())
@@ -288,20 +285,17 @@ impl Inner {
 
     /// Raises the GC watermarks of a shard that has no other replica. These are the versions and the time below which
     /// compaction may drop overwritten entries, tombstones and expired keys. `synced` is the durable end of the
-    /// write-ahead log, `history_ms` how long overwritten versions are kept, and `passed` the time that has certainly
-    /// been reached.
+    /// write-ahead log, and `passed` the time that has certainly been reached.
     fn upkeep_of_standalone(
         &self,
         shard: &Shard,
         tree: &Tree,
         synced: Sequence,
-        history_ms: u64,
         passed: TrustedTime,
     ) -> Result<()> {
         // Choose the new watermark before reading what the history of changes needs. A history that begins in between
         // needs nothing below that watermark.
-        let uptime_ms = self.time.boot_ms();
-        let floor = shard.latch().next_floor(synced, uptime_ms, uptime_ms.saturating_sub(history_ms));
+        let floor = shard.latch().next_floor(synced);
         // An unreadable history is kept whole.
         let retention = Retention::of(tree, &self.store.snapshot(), Version::MAX).unwrap_or_default();
 
@@ -319,10 +313,10 @@ impl Inner {
     /// Lets the replica of the group that begins with `shard` raise its GC watermarks, because it knows what the other
     /// replicas still need. If expired keys cannot be freed until the group's time advances, first proposes an empty
     /// log item that carries the time.
-    fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: TrustedTime) {
+    fn upkeep_of_replica(&self, shard: ShardId, passed: TrustedTime) {
         let Some(cluster) = self.cluster.get() else { return };
         // Overwritten versions are kept for a minimum time, for members of the group that are behind.
-        let history_micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
+        let history_micros = MEMBER_HISTORY_MS * 1000;
 
         let result = cluster.with_replica(shard, |replica, now, out| {
             // One call covers all shards of the replica's group.

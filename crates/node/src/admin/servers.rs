@@ -4,8 +4,6 @@
 //! request  := version 5 (1) · bytes                     a call on the `Forward` channel
 //! response := bytes
 //! ```
-//!
-//! Nodes of earlier releases refuse it.
 
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
@@ -21,9 +19,6 @@ const QUESTION: u8 = 5;
 
 /// The timeout for a request from this node's server (its client-facing layer) to that of another node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
-/// The prefix of the error returned by nodes that do not know a request type.
-const UNKNOWN: &str = "forwarded commands lack ";
 
 type ServerHandler = dyn Fn(&[u8]) -> Result<Vec<u8>, String> + Send + Sync;
 
@@ -94,9 +89,6 @@ pub(crate) async fn ask(cluster: &Cluster, store: StoreId, body: &Bytes) -> Resu
     call.map_err(|error| match error {
         CallError::NotSent(_) => "it cannot be reached".to_owned(),
         CallError::Lost(_) => format!("no answer within {} s", ANSWER_WITHIN.as_secs()),
-        CallError::Refused(reason) if reason.starts_with(UNKNOWN) => {
-            "it runs an earlier release, which does not support this request".to_owned()
-        }
         CallError::Refused(reason) => reason,
     })
 }

@@ -4,7 +4,6 @@ use crate::node::Node;
 use crate::runtime::Cluster;
 use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_control::Map;
 use kvorum_execute::namespaces::ReplicationMode;
@@ -462,13 +461,8 @@ impl Verifier<'_> {
         now_ms: u64,
     ) -> Option<BTreeSet<(u16, u64)>> {
         // Live digests cover only the values that clients would read at `now_ms`, so they do not depend on how far a
-        // replica has purged its tombstones. Older cluster versions lack that request.
-        let request = if Feature::LiveDigests.is_in(self.node.inner.cluster_version()) {
-            ReplicaRequest::LiveDigests { index, peer: with, now_ms }
-        } else {
-            ReplicaRequest::DigestsWith { index, peer: with }
-        };
-
+        // replica has purged its tombstones.
+        let request = ReplicaRequest::LiveDigests { index, peer: with, now_ms };
         match self.service().ask(context, of, request).await? {
             ReplicaResponse::Digests(digests) => Some(digests.into_iter().collect()),
             _ => None,

@@ -51,9 +51,6 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(20);
 /// manifest.
 const SHARDS_PER_LINE: usize = 64;
 
-/// The error text of an earlier release that does not support cluster backups.
-const UNSUPPORTED_CALL: &str = "this node answers no such calls";
-
 /// The checkpoints that the nodes hold for a backup. Dropping it releases them.
 pub(super) struct ClusterBackup {
     node: Node,
@@ -209,7 +206,7 @@ impl ClusterBackup {
 
     /// Asks all nodes to participate, starts the heartbeats to them, and records those that agree in `self.stores`.
     /// Returns the names of the absent nodes and the available (leaderless) namespaces in use. Fails if a node has a
-    /// newer cluster map than `map`, is busy with another backup, or does not support cluster backups.
+    /// newer cluster map than `map`, or is busy with another backup.
     async fn begin(&mut self, map: &Map) -> AttemptResult<(Vec<String>, Vec<u16>)> {
         let stays = |(store, row): (&StoreId, &kvorum_control::NodeRow)| {
             (row.state != NodeState::Left).then_some(*store)
@@ -234,12 +231,6 @@ impl ClusterBackup {
                     namespaces.extend(begun.namespaces);
                 }
                 CallResult::Refused(why) if why == BACKUP_RUNS => return Err(AttemptFailure::InFlight),
-                CallResult::Refused(why) if why == UNSUPPORTED_CALL => {
-                    let name = name(map, store);
-                    return Err(AttemptFailure::Refused(Error::NotNow(format!(
-                        "the backup would be incomplete: {name} runs an earlier version, which does not support cluster backups: upgrade it first"
-                    ))));
-                }
                 CallResult::Refused(_) | CallResult::Silent => absent.push(name(map, store)),
             }
         }

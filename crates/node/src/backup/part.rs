@@ -24,8 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node releases its checkpoint after this time without progress of the backup. A coordinator of release 0.3.0
-/// sends no heartbeats, so its death is noticed only then.
+/// A node releases its checkpoint after this time without progress of the backup.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(360);
 
 /// A request to a node, with the id of the backup that it belongs to.
@@ -33,8 +32,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(360);
 pub(super) struct BackupCall {
     backup: u64,
     ask: BackupRequest,
-    /// Whether the coordinator sends [`BackupRequest::Alive`].
-    #[serde(default)]
+    /// Always set. Without it, a node of release 0.5.0 would expect no [`BackupRequest::Alive`].
     sends_heartbeats: bool,
 }
 
@@ -65,15 +63,14 @@ pub(super) enum BackupRequest {
     Read {
         name: String,
         offset: u64,
-        /// The files with which the piece may continue. Release 0.4.0 ignores them, and is then asked for each.
-        #[serde(default)]
+        /// The files with which the piece may continue.
         following: Vec<String>,
     },
     /// Keep the checkpoint, because the backup is making progress.
     Stay,
-    /// The coordinator is still running. Release 0.3.0 refuses this request, which does no harm.
+    /// The coordinator is still running.
     Alive,
-    /// A file of the checkpoint does not match its hash. Release 0.3.0 refuses this request too.
+    /// A file of the checkpoint does not match its hash.
     Scrub,
     /// Release the checkpoint.
     End,
@@ -95,7 +92,6 @@ pub(super) struct TakeResponse {
     /// The namespaces for which the node has all the data that it is responsible for.
     pub(super) whole: Vec<u16>,
     /// The shards of those namespaces that are left out, because they have a damaged file.
-    #[serde(default)]
     pub(super) damaged: Vec<ShardId>,
 }
 
@@ -110,7 +106,7 @@ pub(crate) async fn answer(node: Node, from: StoreId, body: Bytes) -> Result<Byt
 pub(super) async fn handle_request(
     node: Node,
     from: StoreId,
-    BackupCall { backup, ask, sends_heartbeats }: BackupCall,
+    BackupCall { backup, ask, .. }: BackupCall,
 ) -> Result<Bytes> {
     let inner = &node.inner;
     let cluster =
@@ -120,8 +116,7 @@ pub(super) async fn handle_request(
         let now = inner.clock.monotonic();
         inner.with_participation(backup, |part| {
             // Any request shows that the coordinator is alive, but a heartbeat does not count as progress.
-            // `silent_rounds` stays `None` if no heartbeats are expected.
-            part.silent_rounds = part.silent_rounds.and(Some(0));
+            part.silent_rounds = 0;
             if !matches!(ask, BackupRequest::Alive) {
                 part.touched = now;
             }
@@ -130,7 +125,7 @@ pub(super) async fn handle_request(
 
     match ask {
         BackupRequest::Begin => {
-            inner.begin_part(cluster, backup, from, sends_heartbeats)?;
+            inner.begin_part(cluster, backup, from)?;
             let is_used = |namespace: &&kvorum_execute::namespaces::Namespace| {
                 namespace.id().mode() == Mode::Available && namespace.has_trees()
             };
@@ -178,17 +173,11 @@ fn json(answer: &impl Serialize) -> Result<Bytes> {
 impl Inner {
     /// Makes this node take part in the cluster backup `backup`, which the node `taker` coordinates. Fails if another
     /// backup is running here, unless its coordinator is unreachable or silent.
-    fn begin_part(
-        &self,
-        cluster: &Cluster,
-        backup: u64,
-        taker: StoreId,
-        sends_heartbeats: bool,
-    ) -> Result<()> {
+    fn begin_part(&self, cluster: &Cluster, backup: u64, taker: StoreId) -> Result<()> {
         reach!("backup/part-begins");
         let is_gone = |part: &mut Participation| {
             part.taker != cluster.me && !cluster.transport.is_up(part.taker)
-                || part.silent_rounds >= Some(SILENT_ROUNDS_TO_YIELD)
+                || part.silent_rounds >= SILENT_ROUNDS_TO_YIELD
         };
         // Abandon an earlier backup whose coordinator is unreachable or silent, instead of waiting for its end.
         drop(self.part.lock().take_if(is_gone));
@@ -197,15 +186,13 @@ impl Inner {
         let slot = slot.ok_or_else(|| Error::NotNow(BACKUP_RUNS.to_owned()))?;
 
         let touched = self.clock.monotonic();
-        // Silence is counted only for another node that sends heartbeats.
-        let silent_rounds = (sends_heartbeats && taker != cluster.me).then_some(0);
         let part = Participation {
             backup,
             taker,
             slot: Arc::new(slot),
             marks: BTreeMap::new(),
             touched,
-            silent_rounds,
+            silent_rounds: 0,
             unreachable_rounds: 0,
         };
         *self.part.lock() = Some(part);
@@ -235,15 +222,17 @@ impl Inner {
 
         let is_abandoned = |part: &mut Participation| {
             // An unreachable coordinator may still be running. It gets as long as it would wait for this node.
-            if cluster.transport.is_up(part.taker) || cluster.control.map().has_left(part.taker) {
-                part.silent_rounds = part.silent_rounds.map(|rounds| rounds + 1);
-                part.unreachable_rounds = 0;
-            } else if part.taker != cluster.me {
-                part.unreachable_rounds += 1;
+            if part.taker != cluster.me {
+                if cluster.transport.is_up(part.taker) || cluster.control.map().has_left(part.taker) {
+                    part.silent_rounds += 1;
+                    part.unreachable_rounds = 0;
+                } else {
+                    part.unreachable_rounds += 1;
+                }
             }
 
             now >= part.touched + FORGOTTEN_AFTER
-                || part.silent_rounds > Some(SILENT_ROUNDS_MAX)
+                || part.silent_rounds > SILENT_ROUNDS_MAX
                 || part.unreachable_rounds > 3 * SILENT_ROUNDS_MAX
         };
 
@@ -279,11 +268,8 @@ fn take_checkpoint(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u
     }
 
     let whole = add_available(node, cluster, namespaces, &mut trees)?;
-    // Leave out the damaged trees of available namespaces, which follow the strong ones in `trees`. A coordinator of
-    // release 0.3.0, which is recognized by sending no heartbeats, would not notice that shards are left out.
-    let may_omit =
-        inner.with_participation(backup, |part| part.silent_rounds.is_some() || part.taker == cluster.me)?;
-    let damaged = trees.extract_if(shards.len().., |(tree, _)| may_omit && tree.damage().is_some());
+    // Leave out the damaged trees of available namespaces, which follow the strong ones in `trees`.
+    let damaged = trees.extract_if(shards.len().., |(tree, _)| tree.damage().is_some());
     let damaged = damaged.map(|(_, part)| part.shard).collect();
 
     let ids: Vec<_> = trees.iter().map(|(tree, _)| tree.id()).collect();

@@ -205,7 +205,7 @@ impl Backup {
             return Err(damaged(first.name.as_ref(), self.offset, expected, "its end"));
         }
 
-        // If a file has the wrong length, or its node runs release 0.4.0, only the first is known to be in its place.
+        // If a file has the wrong length, only the first is known to be in its place.
         let listed_bytes: u64 = files.iter().map(|(_, file)| file.bytes).sum();
         if self.offset + piece.len() as u64 != listed_bytes {
             files.truncate(1);

@@ -22,9 +22,9 @@ pub(crate) struct Participation {
     pub(super) marks: BTreeMap<ShardId, OpId>,
     /// The time of the last request by which the backup has made progress.
     pub(super) touched: Duration,
-    /// The rounds of upkeep in which the coordinator could have sent a request, since it last did. `None` unless it
-    /// is another node that sends heartbeats.
-    pub(super) silent_rounds: Option<u32>,
+    /// The rounds of upkeep in which the coordinator could have sent a request, since it last did. They are counted
+    /// only if it is another node.
+    pub(super) silent_rounds: u32,
     /// The rounds of upkeep since the coordinator could last be reached.
     pub(super) unreachable_rounds: u32,
 }

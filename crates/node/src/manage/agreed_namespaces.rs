@@ -4,7 +4,6 @@ use super::namespaces::Namespaces;
 use kvorum_catalog::link::Link;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
 use kvorum_execute::namespaces::{NamespaceInfo, check_not_replaced, info, used_database};
@@ -167,24 +166,11 @@ impl Namespaces {
                 .and_then(|id| Some((id, before.namespaces.get(&id)?.settings.clone())));
             let (id, settings) = found.ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
 
-            let mut change = derive(id, &settings)?;
-            // The control plane answers a conditional change with `Outdated` if the namespace has changed meanwhile. In
-            // an older cluster version, only a refusal can reveal that.
-            let is_conditional = Feature::ConditionalChanges.is_in(before.cluster_version());
-            if is_conditional {
-                change =
-                    Change::IfUnchanged { id, name: name.to_owned(), settings, change: Box::new(change) };
-            }
-
+            let change = Box::new(derive(id, &settings)?);
+            let change = Change::IfUnchanged { id, name: name.to_owned(), settings, change };
             match agree(control, change).await {
-                Ok(Applied::Outdated) if is_conditional => self.refresh_for_change().await?,
-                // The refusal is final unless the name now belongs to another namespace.
-                Err(refusal @ Error::Invalid(_)) if !is_conditional => {
-                    self.refresh_for_change().await?;
-                    if find(control, name)? == id {
-                        return Err(refusal);
-                    }
-                }
+                // The namespace has changed meanwhile.
+                Ok(Applied::Outdated) => self.refresh_for_change().await?,
                 outcome => return outcome.map(|applied| (id, before, applied)),
             }
         }
@@ -249,10 +235,6 @@ fn check_stopped(before: &Map, name: &str, behind: &[StoreId]) -> Result<()> {
         "{name} was dropped, but these nodes have not confirmed that, and may serve it until they do: {}",
         names.join(", ")
     )))
-}
-
-fn find(control: &Control, name: &str) -> Result<u16> {
-    control.map().namespace(name).ok_or_else(|| Error::NoNamespace(name.to_owned()))
 }
 
 pub(super) async fn agree(control: &Control, change: Change) -> Result<Applied> {

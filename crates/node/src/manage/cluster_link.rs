@@ -3,7 +3,6 @@
 use super::namespaces::Namespaces;
 use kvorum_catalog::link::{HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_execute::namespaces::{NamespaceInfo, info};
 use std::time::Duration;
@@ -26,7 +25,6 @@ impl Namespaces {
     /// Like [`Namespaces::cluster_link`], with every change that any node has acknowledged.
     pub async fn latest_cluster_link(&self) -> Result<Option<NamespaceInfo>> {
         self.refresh_for_change().await?;
-        Feature::ClusterLinks.check(self.node.inner.cluster_version())?;
         Ok(self.cluster_link())
     }
 

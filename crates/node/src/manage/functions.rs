@@ -8,7 +8,6 @@ use kvorum_catalog::functions::{
     FunctionRow, FunctionsChange, LIBRARIES_BYTES_MAX, Libraries, LibraryRow, RestorePolicy,
 };
 use kvorum_catalog::tasks::{Boxed, blocking};
-use kvorum_catalog::version::Feature;
 use kvorum_control::{Control, ControlError};
 use kvorum_execute::script::SentTo;
 use kvorum_model::{ErrorReply, dumped_libraries, restored_libraries};
@@ -37,7 +36,6 @@ impl Node {
         owner: Option<String>,
         sent_to: SentTo,
     ) -> Result<String, ErrorReply> {
-        let owner = self.storable_owner(owner);
         let loaded = blocking(move || Ok(load(text, owner))).await;
         let (name, library) = loaded.map_err(|error| error.error_reply())??;
 
@@ -75,7 +73,6 @@ impl Node {
         owner: Option<String>,
         sent_to: SentTo,
     ) -> Result<(), ErrorReply> {
-        let owner = self.storable_owner(owner);
         let read = blocking(move || Ok(read_payload(&payload, owner.as_deref()))).await;
         let libraries = read.map_err(|error| error.error_reply())??;
         self.change_libraries(FunctionsChange::Restore { libraries, policy }, sent_to).await
@@ -90,11 +87,6 @@ impl Node {
     /// Calls `show` with the current libraries.
     pub fn libraries<T>(&self, show: impl FnOnce(&Libraries) -> T) -> T {
         show(self.inner.scripts.functions.newest().libraries())
-    }
-
-    /// Nodes of earlier releases would accept a library that the others refuse because of its owner.
-    fn storable_owner(&self, owner: Option<String>) -> Option<String> {
-        owner.filter(|_| Feature::LibraryOwners.is_in(self.inner.cluster_version()))
     }
 
     /// Applies a client's change to the function libraries. Fails if this cluster is a standby, or if a switch to its

@@ -152,7 +152,6 @@ impl Namespaces {
         derive: impl Fn(&NamespaceSettings) -> Result<Vec<NamespaceChange>> + Send + Sync + 'static,
     ) -> Result<()> {
         self.begin_copied_change().await?;
-        Feature::Search.check(self.node.inner.cluster_version())?;
         let info = self.by_id(self.node.current(namespace));
         let name =
             info.ok_or_else(|| Error::NoNamespace(format!("with the id {} any more", namespace.id())))?.name;

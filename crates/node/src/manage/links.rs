@@ -6,7 +6,6 @@ use kvorum_catalog::link::Link;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::tasks::blocking;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Change;
 use kvorum_execute::namespaces::{Namespace, NamespaceInfo};
@@ -90,7 +89,6 @@ impl Namespaces {
     /// Returns a namespace with every change that any node has acknowledged.
     pub async fn latest(&self, id: NamespaceId) -> Result<NamespaceInfo> {
         self.refresh_for_change().await?;
-        Feature::Standby.check(self.node.inner.cluster_version())?;
         self.by_id(self.node.current(id)).ok_or_else(|| kvorum_execute::disk::dropped(&self.node.inner, id))
     }
 

@@ -4,7 +4,6 @@ use crate::node::Node;
 use kvorum_catalog::namespace::{DATABASES_MAX, Mode, NamespaceId, database_number};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
 use kvorum_catalog::tasks::{Boxed, blocking};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
 use kvorum_execute::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
@@ -232,7 +231,6 @@ impl Namespaces {
                 }
 
                 self.refresh_for_change().await?;
-                Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
                 let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
                 if let Err(error) = self.add(&name, self.with_link_to_cluster(settings)).await {
                     // Another node or connection may have been faster.
@@ -262,7 +260,6 @@ impl Namespaces {
         }
 
         if self.get(name.as_bytes()).is_none() {
-            Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
             return self.add(name, settings).await;
         }
         if self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {

@@ -76,8 +76,8 @@ fn tree_digest(tree: &Tree, version: u64, expired_ms: u64, salt: u64) -> Result<
     Ok(Some(digest))
 }
 
-/// Returns the digest of one entry. It depends on `salt` only if the scan and the lookup disagree, so it can
-/// be compared with the digest of earlier releases.
+/// Returns the digest of one entry. It depends on `salt` only if the scan and the lookup disagree, so that
+/// sound replicas have equal digests.
 fn entry_digest(key: &[u8], scanned: (u64, &[u8]), looked_up: Option<(u64, &[u8])>, salt: u64) -> u64 {
     let (version, _) = scanned;
     let disagreement = if looked_up == Some(scanned) { 0 } else { xxh3_64_with_seed(key, salt) };

@@ -31,8 +31,8 @@ pub trait Caller: Send {
     /// Runs a disk read. The server charges it to the client's memory account.
     fn fetch(&mut self, prefetch: Prefetch) -> impl Future<Output = Result<Fetched, Self::Error>> + Send;
 
-    /// Passes some or all of `requests` to [`Node::serve`], and returns at least one reply. The server
-    /// assigns idempotency keys here, and stops waiting if a blocked client disconnects.
+    /// Passes `requests` to [`Node::serve`], and returns at least one reply. The server stops waiting here if a blocked
+    /// client disconnects.
     fn forward(
         &mut self,
         node: &Node,
@@ -40,9 +40,6 @@ pub trait Caller: Send {
     ) -> impl Future<Output = Result<Vec<Reply>, Self::Error>> + Send {
         async { Ok(node.serve(self.session(), requests).await) }
     }
-
-    /// Called before a transaction is forwarded. The server assigns its idempotency key here.
-    fn before_forwarding_transaction(&mut self, _requests: &[Request<'_>]) {}
 }
 
 impl Node {
@@ -86,7 +83,7 @@ impl Node {
             self.run_standalone(caller, &requests[..end], &mut replies, &mut commit, &mut limit).await?;
             if replies.len() == before {
                 // The next request cannot run in standalone mode, so it goes to the leaders of its keys.
-                let batch = limit.next_batch(self, caller.session(), &requests[before..end]);
+                let batch = limit.next_batch(caller.session(), &requests[before..end]);
                 replies.extend(caller.forward(self, batch).await?);
             }
             if is_beyond_limit {
@@ -163,7 +160,6 @@ impl Node {
         let done = match drive(caller, |session| self.transaction(session, requests, watched)).await? {
             Some(done) => done,
             None => {
-                caller.before_forwarding_transaction(requests);
                 let outcome = self.serve_transaction(caller.session(), requests, watched).await;
                 Transaction { outcome, commit: None }
             }

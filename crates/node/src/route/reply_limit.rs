@@ -1,6 +1,5 @@
 //! The limit on the total size of replies, for callers that hold all of them in memory before they send any.
 
-use crate::node::Node;
 use kvorum_catalog::Mode;
 use kvorum_execute::limits::REPLIES_BYTES;
 use kvorum_execute::{Request, Session};
@@ -44,7 +43,6 @@ impl ReplyLimit {
     /// requests follows from the size of the earlier replies.
     pub(super) fn next_batch<'q, 'r>(
         &self,
-        node: &Node,
         session: &Session,
         requests: &'q [Request<'r>],
     ) -> &'q [Request<'r>] {
@@ -52,11 +50,8 @@ impl ReplyLimit {
             return requests;
         }
 
-        // In a cluster without calls (forwarded writes whose replies the leader stores), the server may assign an
-        // idempotency key when it forwards the requests.
-        let may_have_idempotency_key = session.request_id.is_some() || !node.has_calls();
         let is_available = requests.first().is_some_and(|first| first.namespace.mode() == Mode::Available);
-        if !may_have_idempotency_key && !is_available {
+        if session.request_id.is_none() && !is_available {
             return requests;
         }
 

@@ -1,7 +1,7 @@
 //! The order in which `SCAN` returns keys, for a caller that assembles one page from several scans.
 
 use super::gateway::detached::DetachedRouting;
-use super::gateway::single_member::ExecutionSite;
+use super::gateway::execution_site::ExecutionSite;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::tasks::Boxed;

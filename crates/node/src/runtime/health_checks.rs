@@ -40,13 +40,6 @@ impl Cluster {
     fn tick(self: &Arc<Self>, shard: ShardId, bulk_senders: &[StoreId]) -> bool {
         let Some(local_shard) = self.table.shard(shard) else { return false };
 
-        let version = self.control.map().cluster_version();
-        let history_ms = self
-            .table
-            .get(shard.namespace)
-            .map_or(u64::MAX, |namespace| namespace.settings().unrecorded_history_ms(version));
-        let history_micros = history_ms.max(BUSY_HISTORY_MS).saturating_mul(1000);
-
         let mut out = Outbox::default();
         let is_busy = {
             let mut writer = local_shard.latch();
@@ -57,7 +50,7 @@ impl Cluster {
                     }
                     replica.step(super::now(), ReplicaInput::Tick, out);
                     // This fails only if the namespace is being dropped.
-                    let _ = replica.trim_history(super::now(), history_micros, out);
+                    let _ = replica.trim_history(super::now(), BUSY_HISTORY_MS * 1000, out);
                 });
                 ticked.is_ok() && !replica.is_idle()
             });

@@ -4,7 +4,7 @@
 //! request := version 9 (1) · origin (8) · target (8) · timeout in milliseconds (4) · forwarded request
 //! ```
 //!
-//! The relay passes the request on unchanged, and never through a further node. Earlier releases refuse it.
+//! The relay passes the request on unchanged, and never through a further node.
 
 use super::{Cluster, data_lane};
 use bytes::{Buf as _, BufMut as _, Bytes};

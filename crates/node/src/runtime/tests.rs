@@ -33,7 +33,6 @@ use crate::node::{Node, NodeParts};
 use crate::runtime::ClusterStatus;
 use cluster_fixture::{TIMEOUT, World, settings, within};
 use kvorum_catalog::keys::{shard_of, user_key};
-use kvorum_catalog::version::OLDEST;
 use kvorum_catalog::{NamespaceId, boot_time};
 use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::{Attributes, Batch, Clock, Durability, SystemClock, View};
@@ -66,12 +65,6 @@ impl World {
         clocks: BTreeMap<usize, Arc<dyn Clock>>,
     ) -> World {
         World { disks, clocks, ..World::empty(|_| {}) }.found(nodes)
-    }
-
-    /// Founds a cluster at a version without replica groups, so that its shards are spread over all nodes from
-    /// the start.
-    fn with_spread_shards(nodes: usize) -> World {
-        World::empty(|settings| settings.initial_version = OLDEST).found(nodes)
     }
 
     fn kill(&mut self, number: usize) {

@@ -155,6 +155,21 @@ impl World {
             within("the groups are split", node, node.cluster_until(is_split)).await;
         }
     }
+
+    /// Splits database 0, and waits until its replicas and leaders are balanced over all nodes.
+    pub(crate) async fn spread_shards(&self) {
+        self.wait_for_leaders().await;
+        self.split_groups().await;
+
+        let is_spread = |status: &ClusterStatus| {
+            let is_settled = |shard: &ShardStatus| shard.led && shard.members.len() == shard.wanted;
+            let leads = |name: &String| status.shards.iter().any(|shard| shard.leader.as_ref() == Some(name));
+            status.shards.iter().all(is_settled) && status.nodes.iter().all(|node| leads(&node.name))
+        };
+        for node in self.running() {
+            within("the shards are spread", node, node.cluster_until(is_spread)).await;
+        }
+    }
 }
 
 /// Retries `attempt` while it fails with an error that `is_transient` accepts.

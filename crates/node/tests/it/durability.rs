@@ -16,11 +16,13 @@ fn node_with(fs: &SimFs, clock: &Arc<TestClock>) -> Node {
     try_open(&settings, clock, Arc::new(fs.clone())).unwrap()
 }
 
-/// Opens a node at a cluster version that does not raise the format of a new store.
+/// Opens a node that lacks the space to raise the format of its new store. The disk has room afterwards.
 fn node_with_first_format(fs: &SimFs) -> Node {
-    let mut settings = NodeSettings::new("/data");
-    settings.initial_version = 5;
-    try_open(&settings, &TestClock::at(crate::support::NOW), Arc::new(fs.clone())).unwrap()
+    let full = Fault { kind: FaultKind::Full, ..Fault::once(Operation::Write, "FORMAT") };
+    fs.inject(Fault { skip: 1, times: u64::MAX, ..full });
+    let node = node_on(fs);
+    fs.heal();
+    node
 }
 
 /// Executes commands without waiting for their commit.

@@ -3,7 +3,6 @@
 pub(crate) use crate::cluster_fixture::{TIMEOUT, World};
 use crate::support::unpacked;
 use kvorum_model::{PackedLimits, Reply};
-use kvorum_node::version::{NEWEST, OLDEST};
 use kvorum_node::{NamespaceId, Node, Request, SHARDS_DEFAULT, Session, TransactionOutcome, Watched};
 
 impl World {
@@ -16,24 +15,23 @@ impl World {
     }
 
     pub(crate) async fn with(nodes: usize, packed: Option<PackedLimits>) -> World {
-        World::start(nodes, packed, SHARDS_DEFAULT, NEWEST).await
+        World::start(nodes, packed, SHARDS_DEFAULT).await
     }
 
     pub(crate) async fn with_databases(nodes: usize, database_shards: u16) -> World {
-        World::start(nodes, None, database_shards, NEWEST).await
+        World::start(nodes, None, database_shards).await
     }
 
-    /// Founds a cluster at a version without replica groups, so that its shards are spread over all nodes from
-    /// the start.
     pub(crate) async fn with_spread_shards(nodes: usize) -> World {
-        World::start(nodes, None, SHARDS_DEFAULT, OLDEST).await
+        let world = World::of(nodes).await;
+        world.spread_shards().await;
+        world
     }
 
-    async fn start(nodes: usize, packed: Option<PackedLimits>, database_shards: u16, version: u16) -> World {
+    async fn start(nodes: usize, packed: Option<PackedLimits>, database_shards: u16) -> World {
         let world = World::empty(move |settings| {
             settings.packed = packed;
             settings.database_shards = database_shards;
-            settings.initial_version = version;
         });
         let world = world.found(nodes);
         world.wait_for_leaders().await;

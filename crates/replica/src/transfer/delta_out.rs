@@ -69,8 +69,7 @@ impl OutgoingDelta {
             })?;
 
             // A receiver that resumes from a cursor already has the clears (tombstones for a whole shard), so
-            // do not resend them. A receiver that runs an older build would apply them again, and so delete
-            // the entries that it has received at the clears' own versions.
+            // do not resend them.
             if cursor.is_none() {
                 clears.extend(delta.clears().iter().map(|version| (shard, *version)));
             }

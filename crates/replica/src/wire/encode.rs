@@ -281,8 +281,7 @@ fn put_fetch(out: &mut Vec<u8>, fetch: &Fetch) {
     put_counted(out, &fetch.cursor);
 }
 
-/// Encodes `Preparing` as an empty piece with a number that no receiver expects, so that earlier releases
-/// ignore it.
+/// Encodes `Preparing` as an empty piece with a number that no receiver expects.
 fn put_preparing(out: &mut Vec<u8>, transfer: TransferId) {
     let piece = Piece {
         transfer,

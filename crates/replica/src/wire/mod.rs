@@ -154,7 +154,7 @@ pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
     };
 
     let message = decode::message(&mut reader)?;
-    // `Preparing` has no kind of its own. It is sent as a piece with a reserved number, which earlier releases ignore.
+    // `Preparing` has no kind of its own. It is sent as a piece with a reserved number.
     if let Message::Piece(piece) = &message
         && piece.number == PREPARING
     {

@@ -8,7 +8,9 @@ use super::{Faults, TURNS, TURNS_TO_HEAL_MAX, check, seeds, turn_with_faults};
 use kvorum_catalog::keys::user_key;
 use kvorum_commit::{Participant, Rules};
 use kvorum_engine::Snapshot;
-use kvorum_history::{Change, FeedQuery, Position, Retention, ShardHistory, Stamp, WindowChange, feed};
+use kvorum_history::{
+    Change, FeedQuery, Position, Retention, ShardHistory, Stamp, Wanted, WindowChange, feed,
+};
 use kvorum_model::ValueType;
 use kvorum_replica::{Draft, Outbox, RecoveredHistory, ReplicaMutations, ReplicaRule, ShardReplica};
 use kvorum_sync::{Moment, OpId, StoreId};
@@ -52,8 +54,12 @@ struct Run {
 fn changes(member: &ShardReplica, snapshot: &Snapshot, after: Stamp, upto: Stamp) -> Vec<Change> {
     let open = |tree| ShardHistory::open(tree, snapshot).unwrap().unwrap();
     let shards: Vec<_> = (0..).zip(member.trees().as_slice().iter().map(open)).collect();
-    let query =
-        FeedQuery { count: u64::MAX, bytes_max: u64::MAX, values_of: Some(ValueType::String), wanted: None };
+    let query = FeedQuery {
+        count: u64::MAX,
+        bytes_max: u64::MAX,
+        values_of: Some(ValueType::String),
+        wanted: Wanted::default(),
+    };
     feed(&shards, Position::end_of(after), upto, b"", &query).unwrap().changes
 }
 

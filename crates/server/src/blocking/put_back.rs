@@ -44,7 +44,7 @@ pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
 
 /// Returns a replacement for the command `push`, if that has failed with `error` for lack of space: an `EVAL` that runs
 /// the same command with the flag `allow-oom`. A full namespace or disk accepts a pop, so it must also accept the push
-/// that undoes it. A script can do that on leaders of earlier releases too.
+/// that undoes it.
 pub(super) fn replacement_if_full(push: &[Bytes], error: &ErrorReply) -> Option<Vec<Bytes>> {
     let [command, key, arguments @ ..] = push else { return None };
     if !matches!(error.cause(), Cause::NamespaceFull | Cause::DiskFull) {

@@ -5,7 +5,7 @@ use crate::base::time;
 use crate::memory::{Account, Reservation, reading};
 use crate::shared::Shared;
 use kvorum_model::{Publication, Reply};
-use kvorum_node::{Caller, Fetched, Node, Prefetch, Request, Session, Waited};
+use kvorum_node::{Caller, Fetched, Prefetch, Session, Waited};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,18 +68,6 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
         let (fetched, reservation) = read?;
         self.read = Some(reservation);
         Ok(fetched)
-    }
-
-    /// Has the leaders execute the requests. It may forward and answer only the first few, because an automatic
-    /// idempotency key covers one write.
-    async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
-        let session = self.session.as_mut();
-        let batch_length = self.shared.assign_request_id(session, requests);
-        Ok(node.serve(session, requests.get(..batch_length).unwrap_or(requests)).await)
-    }
-
-    fn before_forwarding_transaction(&mut self, requests: &[Request<'_>]) {
-        self.shared.assign_transaction_id(self.session.as_mut(), requests);
     }
 }
 

@@ -1,6 +1,5 @@
 //! Runs commands on the node, in the same way for RESP, HTTP and the server itself.
 
-pub(crate) mod auto_idempotency;
 pub(crate) mod caller;
 pub(crate) mod databases;
 pub(crate) mod eviction;

@@ -13,11 +13,9 @@ pub(crate) fn is_retryable(reply: &Reply) -> bool {
 }
 
 /// If a pipeline contains executed writes, replaces the codes of errors such as `TRYAGAIN` with `UNAVAILABLE`. After
-/// such an error some client libraries repeat the whole pipeline, which would execute those writes twice. `is_split`
-/// means that other writes of the pipeline are executed separately.
-pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Reply], is_split: bool) {
-    let is_pipeline = replies.len() >= 2 || is_split;
-    if !is_pipeline || !replies.iter().any(is_retryable) {
+/// such an error some client libraries repeat the whole pipeline, which would execute those writes twice.
+pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Reply]) {
+    if replies.len() < 2 || !replies.iter().any(is_retryable) {
         return;
     }
 
@@ -26,7 +24,7 @@ pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Rep
         .iter()
         .zip(&*replies)
         .any(|(request, reply)| request.spec.is_write() && !is_retryable(reply));
-    if !has_written && !is_split {
+    if !has_written {
         return;
     }
 
@@ -47,16 +45,15 @@ mod tests {
     // executed the others twice.
     #[test]
     fn a_pipeline_with_executed_writes_returns_no_retryable_error() {
-        let codes_of = |lines: [&[&[u8]]; 2], replies: [Reply; 2], is_split: bool| {
+        let codes = |lines: [&[&[u8]]; 2], replies: [Reply; 2]| {
             let requests = lines.map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap());
             let mut replies = replies;
-            mask_retryable_errors(&requests, &mut replies, is_split);
+            mask_retryable_errors(&requests, &mut replies);
             replies.map(|reply| match reply {
                 Reply::Error(error) => error.text().to_owned(),
                 _ => "done".to_owned(),
             })
         };
-        let codes = |lines, replies| codes_of(lines, replies, false);
         let refused = || Reply::Error(ErrorReply::new("TRYAGAIN no leader"));
         let (get, incr): (&[&[u8]], &[&[u8]]) = (&[b"GET", b"a"], &[b"INCR", b"b"]);
         assert_eq!(codes([get, incr], [refused(), Reply::Integer(1)]), ["UNAVAILABLE no leader", "done"]);
@@ -64,6 +61,5 @@ mod tests {
         assert_eq!(codes([get, incr], [refused(), unknown]), ["UNAVAILABLE no leader", "UNKNOWN lost"]);
         assert_eq!(codes([incr, get], [refused(), Reply::Nil]), ["TRYAGAIN no leader", "done"]);
         assert_eq!(codes([incr, incr], [refused(), refused()]), ["TRYAGAIN no leader", "TRYAGAIN no leader"]);
-        assert_eq!(codes_of([incr, get], [refused(), Reply::Nil], true), ["UNAVAILABLE no leader", "done"]);
     }
 }

@@ -217,25 +217,9 @@ async fn execute(
     settle(shared, done.commit).await?;
 
     match done.outcome {
-        TransactionOutcome::Done(replies) if job.transaction == Some(TransactionMode::AllOrNothing) => {
-            check_writes(requests, &replies).map(|()| Some(replies))
-        }
         TransactionOutcome::Done(replies) => Ok(Some(replies)),
         TransactionOutcome::Changed => Ok(None),
         TransactionOutcome::Error(error) => Err(error_response(&Reply::Error(error))),
-    }
-}
-
-/// Fails if a transaction has gone on after a refused write, as it does on a leader of release 0.3.0 before cluster
-/// version 4. The response then must not say that nothing was written.
-fn check_writes(requests: &[Request<'_>], replies: &[Reply]) -> Result<(), ShortResponse> {
-    let writes = || requests.iter().zip(replies).filter(|(request, _)| request.spec.is_write());
-    match writes().find_map(|(_, reply)| reply.error()) {
-        None => Ok(()),
-        Some(error) if writes().all(|(_, reply)| reply.is_error()) => Err(refusal(error.clone())),
-        Some(error) => Err(refusal(ErrorReply::new(format!(
-            "UNKNOWN executed for only some of the keys; the others failed with: {error}"
-        )))),
     }
 }
 

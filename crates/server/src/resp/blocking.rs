@@ -92,8 +92,6 @@ pub(super) struct RetryState {
     has_client_request_id: bool,
     /// Whether an attempt under the client's idempotency key got no reply, and so may still be executed.
     may_run_later: bool,
-    /// Whether each key is tried separately, because the keys are in different shards.
-    tries_keys_separately: bool,
     /// Whether this is the first attempt at the blocking command, which reports errors that later attempts
     /// ignore.
     is_first: bool,
@@ -190,16 +188,12 @@ impl Pipeline {
                 attempt => attempt?,
             };
 
-            let must_wait = attempt.is_nil()
-                || self.may_succeed_later(request, &attempt)
-                || tries.switch_to_separate_keys(&attempt, call);
+            let must_wait = attempt.is_nil() || self.may_succeed_later(request, &attempt);
             if !must_wait {
                 return self.reply_with(request, attempt, &tries, wire).await;
             }
             // The grace period, in which a closed connection is ignored, ends once every key has been tried.
-            if !tries.tries_keys_separately {
-                tries.grace_until = None;
-            }
+            tries.grace_until = None;
         }
 
         // Copy the arguments, so that the connection needs no input buffer while it waits.
@@ -242,7 +236,6 @@ impl Pipeline {
             id,
             has_client_request_id,
             may_run_later: false,
-            tries_keys_separately: false,
             is_first: true,
             pause: None,
             refusal: None,
@@ -457,11 +450,10 @@ impl Pipeline {
         // as it is first in the wait queue of any of them.
         let may_try_all_keys = has_all_turns || (call.reader.is_some() && turns.contains(&true));
 
-        if may_try_all_keys && !tries.tries_keys_separately {
+        if may_try_all_keys {
             let attempt = self.attempt(request, tries, wire).await?;
             let has_type_changed = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
-            let needs_separate_tries =
-                tries.switch_to_separate_keys(&attempt, call) || (has_type_changed && call.keys.len() > 1);
+            let needs_separate_tries = has_type_changed && call.keys.len() > 1;
 
             if !needs_separate_tries {
                 // The client stays blocked if its key has changed to another type. Only a command with a
@@ -759,16 +751,7 @@ impl RetryState {
     /// Returns whether a connection that writes one of the awaited keys may execute the blocked command on
     /// this client's behalf.
     fn can_be_parked(&self) -> bool {
-        self.id.is_none() && !self.tries_keys_separately && self.pause.is_none()
-    }
-
-    /// Switches to trying each key separately if `attempt` shows that the keys are in different shards, and
-    /// returns whether that mode is on. The switch is not made under a client-chosen idempotency key, because
-    /// the client's retry could pop a different key.
-    fn switch_to_separate_keys(&mut self, attempt: &Attempt, call: &BlockingCall<'_>) -> bool {
-        self.tries_keys_separately |=
-            attempt.code() == Code::CrossSlot && call.keys.len() > 1 && !self.has_client_request_id;
-        self.tries_keys_separately
+        self.id.is_none() && self.pause.is_none()
     }
 }
 

@@ -92,7 +92,7 @@ impl Pipeline {
     /// That requires a plain connection whose commands are all forwarded.
     pub(super) fn may_defer(&self) -> bool {
         let session = &self.session;
-        session.shared.node.forwards_in_calls()
+        session.shared.node.is_replicated()
             && session.client.endpoint.is_plain_resp()
             && session.namespace.mode() == Mode::Strong
             && session.is_plain()

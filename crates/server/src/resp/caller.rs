@@ -61,19 +61,13 @@ impl Caller for ConnectionCaller<'_> {
         Ok(fetched)
     }
 
-    /// Forwards requests without assigning an idempotency key, because a blocking command has
-    /// assigned its own.
+    /// Forwards requests, and stops waiting for their replies if the client disconnects after `abandon_from`.
     async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
         tokio::select! {
             biased;
             () = until_gone(self.wire, self.abandon_from) => Err(CLIENT_GONE.into()),
             replies = node.serve(&mut self.pipeline.session.node, requests) => Ok(replies),
         }
-    }
-
-    fn before_forwarding_transaction(&mut self, requests: &[Request<'_>]) {
-        let session = &mut self.pipeline.session;
-        session.shared.assign_transaction_id(&mut session.node, requests);
     }
 }
 

@@ -255,9 +255,6 @@ impl Pipeline {
         // In a cluster, `pending` may also hold `PUBLISH` and whole transactions from `MULTI` to `EXEC`.
         let has_deferred = self.session.shared.node.is_clustered() && blocks::has_deferred(pending);
         let mut done = 0;
-        // Whether the requests are forwarded in several batches, so that a client must not repeat them all after an
-        // error.
-        let mut is_split = false;
 
         while done < pending.len() {
             let chunk_start = done;
@@ -300,8 +297,7 @@ impl Pipeline {
                 // The next request needs either another node (`elsewhere`) or the disk (`blocked`).
                 if progress.elsewhere {
                     let rest = self.until_refused(pending.get(done..chunk_end).expect_or_default());
-                    let (served, bytes) =
-                        self.forward(rest, has_client_request_id, &mut is_split, wire).await?;
+                    let (served, bytes) = self.forward(rest, has_client_request_id, wire).await?;
                     done += served;
                     reply_bytes += bytes;
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
@@ -354,20 +350,13 @@ impl Pipeline {
     }
 
     /// Executes requests on the nodes that own their keys. Returns the number of requests that got a reply
-    /// and the length of the replies in bytes. Sets `is_split` if the pipeline has to be forwarded in several
-    /// batches.
+    /// and the length of the replies in bytes.
     async fn forward(
         &mut self,
         requests: &[Request<'_>],
         has_client_request_id: bool,
-        is_split: &mut bool,
         wire: &mut ClientSocket,
     ) -> io::Result<(usize, usize)> {
-        // An idempotency key for forwarded writes, where one is needed, may cover only the leading requests.
-        let batch_length = self.session.shared.assign_request_id(&mut self.session.node, requests);
-        *is_split |= batch_length < requests.len();
-        let requests = requests.get(..batch_length).unwrap_or(requests);
-
         // Each transaction from `MULTI` to `EXEC` is forwarded as one command, a block, and `PUBLISH` stays on this
         // node.
         let blocks = blocks::has_deferred(requests).then(|| Blocks::of(requests));
@@ -382,7 +371,7 @@ impl Pipeline {
         self.invalidate_after_lost_reply();
         let refused = self.take_too_large_error(forwarded);
         // A client must not repeat a whole pipeline some of whose writes were executed.
-        retryable_errors::mask_retryable_errors(forwarded, &mut self.replies, *is_split);
+        retryable_errors::mask_retryable_errors(forwarded, &mut self.replies);
         self.note_failures(forwarded);
 
         // The statistics need one reply for each request. Only afterwards do a block's replies move into that of

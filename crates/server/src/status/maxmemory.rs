@@ -29,7 +29,7 @@ pub(crate) fn pairs(shared: &Shared, namespace: NamespaceId) -> [(&'static str, 
 }
 
 /// Returns the change that `CONFIG SET name value` asks for, or why it is invalid. A value that all `namespaces`
-/// have is no change, so that tools can write back what they have read, whatever the cluster version.
+/// have is no change, so that tools can write back what they have read.
 pub(crate) fn change(
     shared: &Shared,
     namespaces: &[NamespaceId],

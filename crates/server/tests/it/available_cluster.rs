@@ -157,8 +157,8 @@ fn keys_are_counted_and_deleted_although_their_values_exceed_the_reply_limit() {
 
 /// Regression test: a command with keys in several shards was taken for a transaction across groups, and timed out.
 #[test]
-fn a_command_may_have_keys_in_several_shards_at_cluster_version_3() {
-    let cluster = Cluster::with_settings(|settings| settings.initial_version = 3);
+fn a_command_may_have_keys_in_several_shards() {
+    let cluster = Cluster::new();
     let mut client = cluster.connect(0);
     assert_eq!(client.call("SELECT entity"), "+OK|");
     until("a write succeeds", || client.call("SET a 1") == "+OK|");

@@ -1,9 +1,8 @@
 //! Eviction on a standalone node.
 
-use crate::client::{Client, TestServer, encode, start, start_in, start_on};
+use crate::client::{Client, TestServer, encode, start, start_in};
 use crate::http::ask;
 use crate::long_scripts::on_one_node_and_on_three;
-use kvorum_node::{Node, NodeSettings, version};
 use kvorum_testkit::until;
 use std::ops::Range;
 use std::sync::Arc;
@@ -306,21 +305,4 @@ fn maxmemory_and_its_policy_belong_to_the_selected_namespace() {
         ("SELECT entity", "+OK|"),
     ]);
     refused(&mut client, "CONFIG SET maxmemory-policy allkeys-lru", "only strong namespaces");
-}
-
-#[test]
-fn eviction_waits_for_cluster_version_4() {
-    let folder = Arc::new(tempfile::tempdir().unwrap());
-    let mut settings = NodeSettings::new(folder.path().join("data"));
-    settings.initial_version = version::OLDEST;
-    let server = start_on(Node::open(settings).unwrap(), folder, |_| {});
-    let mut client = server.connect();
-    for command in [
-        "CONFIG SET maxmemory-policy allkeys-lru",
-        "NAMESPACE SET 0 eviction allkeys-lru",
-        "NAMESPACE CREATE cache eviction volatile-lru",
-    ] {
-        refused(&mut client, command, "the setting eviction needs cluster version 4");
-    }
-    assert_eq!(client.call("CONFIG SET maxmemory 1gb maxmemory-policy noeviction"), "+OK|");
 }

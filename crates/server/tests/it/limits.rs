@@ -224,11 +224,10 @@ fn the_replies_to_consecutive_commands_over_http_are_limited() {
     }
 }
 
-/// Regression test: before cluster version 4, the server gives a pipeline with a pop a request id of its own. Routing
-/// does not stop under an id, so all reads after the pop were executed at once.
+/// Regression test: all reads after a pop were executed at once.
 #[test]
-fn the_replies_over_http_are_limited_in_a_cluster_of_version_3() {
-    let cluster = Cluster::with_settings(|settings| settings.initial_version = 3);
+fn the_replies_over_http_are_limited_after_a_pop() {
+    let cluster = Cluster::new();
     let commands = [vec![vec!["LPOP", "list"]], vec![vec!["GET", "long"]; 256]].concat();
     for server in cluster.running() {
         assert!(answered_over_http(server, &commands) <= 32);

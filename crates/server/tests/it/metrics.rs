@@ -87,7 +87,7 @@ fn keys_that_expire_and_connections_are_counted() {
 }
 
 #[test]
-fn every_name_is_documented_and_former_ones_can_be_left_out() {
+fn every_name_is_documented() {
     let server = start();
     server.connect().call("SET a 1");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
@@ -97,20 +97,13 @@ fn every_name_is_documented_and_former_ones_can_be_left_out() {
         plain.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "a name comes twice");
     for name in &names {
-        // `docs/reference/metrics.md` lists deprecated counters without the suffix `_total`.
-        let known = [*name, name.trim_end_matches("_total")];
-        assert!(
-            known.iter().any(|name| page.contains(&format!("| `{name}` |"))),
-            "{name} is not in docs/reference/metrics.md"
-        );
+        assert!(page.contains(&format!("| `{name}` |")), "{name} is not in docs/reference/metrics.md");
     }
-    let new = scrape(&server, "GET /metrics?former=no", "Accept: text/plain\r\n");
-    assert!(
-        plain.contains("\nkvorum_engine_flushes 0\n")
-            && !new.contains("kvorum_engine_")
-            && !new.contains("Deprecated")
-    );
-    assert!(!new.contains("# EOF") && scrape(&server, "GET /metrics", "").ends_with("# EOF\n"));
+    assert!(names.contains(&"kvorum_engine_trees") && !names.contains(&"kvorum_engine_flushes"));
+
+    let with_parameter = scrape(&server, "GET /metrics?former=no", "Accept: text/plain\r\n");
+    assert!(with_parameter.contains("\nkvorum_engine_trees "));
+    assert!(!plain.contains("# EOF") && scrape(&server, "GET /metrics", "").ends_with("# EOF\n"));
 }
 
 /// Regression test: the counts were only reported for namespaces with a replica on the node.

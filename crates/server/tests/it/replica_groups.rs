@@ -5,7 +5,7 @@ use crate::client::{Client, encode, start};
 use crate::cluster::Cluster;
 use crate::compare::redis;
 use fastrand::Rng;
-use kvorum_testkit::{sized, until};
+use kvorum_testkit::sized;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 /// Commands over several keys. `s`, `l`, `e` and `z` stand for a random key of a string, list, set and sorted
@@ -237,40 +237,34 @@ fn a_retried_deletion_is_not_repeated_after_a_split_or_merge() {
     }
 }
 
-/// Regression test: a batch across groups looked only for a record of the whole `DEL` in the shard of its first key. It
-/// took the record of a portion for that of another command, and deleted newer values if that shard had none.
+/// Regression test: a batch across groups looked only for a record of the whole `DEL` in the shard of its first key, and
+/// deleted newer values if that shard had none.
 #[test]
-fn a_deletion_that_was_divided_before_an_upgrade_is_not_repeated() {
-    let cluster = Cluster::with_settings(|settings| settings.initial_version = 3);
+fn a_deletion_is_not_repeated_if_a_portion_of_it_has_a_record() {
+    let cluster = Cluster::new();
+    cluster.regroup(4);
     let mut client = cluster.connect(0);
     // Two of these keys are in each quarter of the shards.
     let keys = "d0 d1 d2 d3 d4 d5 d6 d7";
-    let fill = |client: &mut Client, keys: &str| {
+    let fill = |client: &mut Client| {
         for key in keys.split(' ') {
             assert_eq!(client.call(&format!("SET {key} new")), "+OK|");
         }
     };
-    let delete = |client: &mut Client, id: &str| {
+    let delete = |client: &mut Client, id: &str, keys: &str| {
         assert_eq!(client.call(&format!("CLIENT REQUESTID {id}")), "+OK|");
         client.call(&format!("DEL {keys}"))
     };
 
-    let attempts = [("all", keys, ":8|"), ("last", "d7", ":1|")];
-    for (id, existing, reply) in attempts {
-        fill(&mut client, existing);
-        assert_eq!(delete(&mut client, id), reply);
-    }
-    fill(&mut client, keys);
+    // Before cluster version 4, each shard stored such a record for its portion.
+    for portion in ["d0", "d7"] {
+        fill(&mut client);
+        assert_eq!(delete(&mut client, portion, portion), ":1|");
+        fill(&mut client);
 
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    until("the upgrade is finalized", || runtime.block_on(cluster.server(0).node.finalize_upgrade()).is_ok());
-    until("the node knows the version", || client.call("NAMESPACE SET 0 groups 4") == "+OK|");
-    cluster.regroup(4);
-
-    for (id, _, reply) in attempts {
-        let retried = delete(&mut client, id);
-        assert!(retried == reply || retried.starts_with("-UNKNOWN"), "{id}: {retried}");
-        assert_eq!(client.call("DBSIZE"), ":8|", "{id}");
+        let retried = delete(&mut client, portion, keys);
+        assert!(retried.starts_with("-UNKNOWN"), "{portion}: {retried}");
+        assert_eq!(client.call("DBSIZE"), ":8|", "{portion}");
     }
 }
 

@@ -194,9 +194,3 @@ fn the_error_of_a_script_is_passed_on_whatever_its_text() {
         (0..3).for_each(|at| check_script_errors(cluster.server(at), &texts));
     }
 }
-
-#[test]
-fn the_error_of_a_script_is_passed_on_before_an_upgrade_is_finalized() {
-    let cluster = Cluster::with_settings(|settings| settings.initial_version = 5);
-    (0..3).for_each(|at| check_script_errors(cluster.server(at), &SCRIPT_ERRORS));
-}

@@ -150,7 +150,7 @@ impl Task<'_> {
             }
 
             self.site.raise_epochs_above(vec![namespace], source.epoch).await?;
-            self.copy_keys(target, peer, namespace, record.source, source).await?;
+            self.copy_keys(target, peer, namespace, record.source).await?;
             target.position.copied_members = Some(index + 1);
         }
 

@@ -6,19 +6,12 @@
 //! untyped := text · newlines: 1 limit exceeded, 2 disk or namespace full, 3 read failed, 4 not writable
 //! ```
 //!
-//! No text contains a newline or the byte 0xff.
+//! No text contains a newline or the byte 0xff. Untyped errors are only read: records from before cluster version 6
+//! contain them.
 
 use super::bytes::{DecodeError, Reader, Result, put_count};
 use bytes::{BufMut, BytesMut};
 use kvorum_model::{Cause, Code, ErrorReply, Origin, Outcome};
-
-/// The form in which errors are written. Both are always read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorFormat {
-    /// The form before cluster version 6.
-    Untyped,
-    Typed,
-}
 
 const TYPED: u8 = 0xff;
 
@@ -43,50 +36,22 @@ const CAUSES: [Cause; 12] = [
     Cause::Arity,
 ];
 
-/// Appends an error with its length. The typed format has a header with its origin, outcome and cause. The untyped one,
-/// which nodes before cluster version 6 need, expresses the cause by the number of newlines after the text.
-pub fn put(error: &ErrorReply, format: ErrorFormat, to: &mut BytesMut) {
+/// Appends an error with its length, origin, outcome and cause.
+pub(super) fn put(error: &ErrorReply, to: &mut BytesMut) {
+    let origin = number_in(&ORIGINS, &error.origin());
+    let outcome = number_in(&OUTCOMES, &error.outcome());
+    let cause = number_in(&CAUSES, &error.cause());
+    let header = [TYPED, origin, outcome, cause];
+
     let text = error.text().as_bytes();
-    match format {
-        ErrorFormat::Typed => {
-            let origin = number_in(&ORIGINS, &error.origin());
-            let outcome = number_in(&OUTCOMES, &error.outcome());
-            let cause = number_in(&CAUSES, &error.cause());
-            let header = [TYPED, origin, outcome, cause];
-
-            put_count(header.len() + text.len(), to);
-            to.put_slice(&header);
-            to.put_slice(text);
-        }
-        ErrorFormat::Untyped => {
-            let newlines = newlines_for(error.cause());
-
-            put_count(text.len() + newlines, to);
-            to.put_slice(text);
-            to.put_bytes(b'\n', newlines);
-        }
-    }
+    put_count(header.len() + text.len(), to);
+    to.put_slice(&header);
+    to.put_slice(text);
 }
 
+/// Panics for a new variant that has not been added to the end of its list.
 fn number_in<T: PartialEq>(all: &[T], value: &T) -> u8 {
     all.iter().position(|listed| listed == value).expect("every variant has a number") as u8
-}
-
-/// Returns the number of trailing newlines that stand for `cause` in the untyped format. A new cause also needs its place
-/// at the end of [`CAUSES`].
-fn newlines_for(cause: Cause) -> usize {
-    match cause {
-        Cause::TooLarge => 1,
-        Cause::DiskFull | Cause::NamespaceFull => 2,
-        Cause::Storage => 3,
-        Cause::NotWritable | Cause::Role => 4,
-        Cause::Coded
-        | Cause::Unsupported
-        | Cause::ScriptAborted
-        | Cause::ScriptKilled
-        | Cause::ReusedId
-        | Cause::Arity => 0,
-    }
 }
 
 /// Decodes the error with which a node has refused a whole request.
@@ -161,17 +126,19 @@ fn infer_origin(error: ErrorReply) -> ErrorReply {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::codec::put_bytes;
+    use bytes::Bytes;
     use kvorum_catalog::Error;
 
-    fn encode(error: &ErrorReply, format: ErrorFormat) -> bytes::Bytes {
+    fn encode(error: &ErrorReply) -> Bytes {
         let mut body = BytesMut::new();
-        put(error, format, &mut body);
+        put(error, &mut body);
         body.freeze()
     }
 
-    fn check_round_trip(error: &ErrorReply, format: ErrorFormat) {
-        let decoded = get_reply(&mut Reader::new(encode(error, format))).unwrap();
-        assert_eq!(format!("{decoded:?}"), format!("{error:?}"));
+    fn check_decoding(body: Bytes, expected: &ErrorReply) {
+        let decoded = get_reply(&mut Reader::new(body)).unwrap();
+        assert_eq!(format!("{decoded:?}"), format!("{expected:?}"));
     }
 
     #[test]
@@ -179,8 +146,11 @@ mod tests {
         for cause in CAUSES {
             for origin in ORIGINS {
                 for outcome in OUTCOMES {
-                    let error = ErrorReply::new("BUSY now").because_of(cause);
-                    check_round_trip(&error.with_origin(origin).with_outcome(outcome), ErrorFormat::Typed);
+                    let error = ErrorReply::new("BUSY now")
+                        .because_of(cause)
+                        .with_origin(origin)
+                        .with_outcome(outcome);
+                    check_decoding(encode(&error), &error);
                 }
             }
         }
@@ -190,26 +160,30 @@ mod tests {
     /// was transmitted.
     #[test]
     fn the_type_of_an_untyped_error_is_restored() {
-        for error in [
-            Error::DiskFull("the disk is full".into()).into(),
-            Error::NamespaceFull("the namespace is full".into()).into(),
-            Error::TooLarge("too long".into()).into(),
-            Error::Storage("a bad block".into()).into(),
-            Error::Invalid("two\nlines\n".into()).into(),
-            Error::Busy { retry_after: std::time::Duration::ZERO }.into(),
-            Error::TryAgain("it was replaced: nothing was executed".into()).into(),
-            ErrorReply::new("READONLY standby").because_of(Cause::Role),
-            ErrorReply::reused_id(),
-            ErrorReply::of_script("BUSY seat is held".to_owned()),
-        ] {
-            check_round_trip(&error, ErrorFormat::Untyped);
+        let cases: [(ErrorReply, &str); _] = [
+            (Error::DiskFull("the disk is full".into()).into(), "\n\n"),
+            (Error::NamespaceFull("the namespace is full".into()).into(), "\n\n"),
+            (Error::TooLarge("too long".into()).into(), "\n"),
+            (Error::Storage("a bad block".into()).into(), "\n\n\n"),
+            (Error::Invalid("two\nlines\n".into()).into(), ""),
+            (Error::Busy { retry_after: std::time::Duration::ZERO }.into(), "\n\n\n\n"),
+            (Error::TryAgain("it was replaced: nothing was executed".into()).into(), ""),
+            (ErrorReply::new("READONLY standby").because_of(Cause::Role), "\n\n\n\n"),
+            (ErrorReply::reused_id(), ""),
+            (ErrorReply::of_script("BUSY seat is held".to_owned()), ""),
+        ];
+
+        for (error, newlines) in cases {
+            let mut body = BytesMut::new();
+            put_bytes([error.text(), newlines].concat().as_bytes(), &mut body);
+            check_decoding(body.freeze(), &error);
         }
     }
 
     #[test]
     fn the_encodings_are_stable() {
         let full = Error::NamespaceFull("x".into()).into();
-        assert_eq!(encode(&full, ErrorFormat::Untyped), b"\x07\0\0\0OOM x\n\n"[..]);
-        assert_eq!(encode(&full, ErrorFormat::Typed), b"\x09\0\0\0\xff\x02\x00\x05OOM x"[..]);
+        assert_eq!(encode(&full), b"\x09\0\0\0\xff\x02\x00\x05OOM x"[..]);
+        check_decoding(Bytes::from_static(b"\x07\0\0\0OOM x\n\n"), &full);
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes messages and records that are plain sequences of fields.
 
 use super::bytes::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe};
-use super::error::{self, ErrorFormat};
+use super::error;
 use super::reply;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
@@ -95,9 +95,8 @@ primitive!(Epoch, |epoch, to| to.put_u32_le(epoch.get()), |from| Epoch::new(from
 primitive!(Stamp, |stamp, to| to.put_u64_le(stamp.0), |from| from.number().map(Stamp));
 primitive!(String, |text, to| put_bytes(text.as_bytes(), to), Reader::text);
 primitive!(StoreId, |store, to| to.put_u64_le(store.0), |from| from.number().map(StoreId));
-// A caller that knows the cluster version chooses the format, and calls `reply::put` or `error::put` instead.
-primitive!(Reply, |reply, to| reply::put(reply, ErrorFormat::Untyped, to), reply::get);
-primitive!(ErrorReply, |error, to| error::put(error, ErrorFormat::Untyped, to), error::get_refusal);
+primitive!(Reply, reply::put, reply::get);
+primitive!(ErrorReply, error::put, error::get_refusal);
 primitive!(Holders, put_holders, |from| Ok(Holders { leader: from.flag()?, others: from.byte()?.into() }));
 fields!(struct ShardId { namespace, index });
 fields!(struct ShardRange { first, count });

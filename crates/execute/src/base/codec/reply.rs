@@ -15,7 +15,7 @@
 //! Numbers are little endian.
 
 use super::bytes::{DecodeError, Reader, Result, put_bytes, put_count};
-use super::error::{self, ErrorFormat};
+use super::error;
 use bytes::{BufMut, BytesMut};
 use kvorum_model::{Audience, Container, Publication, Reply, Strings};
 
@@ -39,12 +39,10 @@ const PAIRS: u8 = 14;
 const DECIMAL: u8 = 15;
 const PUBLISHING: u8 = 16;
 const BY_KEY: u8 = 17;
-/// Only commands that earlier releases lack have such a reply.
 const BY_PROTOCOL: u8 = 18;
 
-/// Appends a reply in the encoding for other nodes: a byte for its kind, and then its body. `format` applies to the
-/// errors in it.
-pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
+/// Appends a reply in the encoding for other nodes: a byte for its kind, and then its body.
+pub fn put(reply: &Reply, to: &mut BytesMut) {
     let mut text = |kind: u8, bytes: &[u8]| {
         to.put_u8(kind);
         put_bytes(bytes, to);
@@ -54,7 +52,7 @@ pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
         Reply::Simple(words) => text(SIMPLE, words.as_bytes()),
         Reply::Error(error) => {
             to.put_u8(ERROR);
-            error::put(error, format, to);
+            error::put(error, to);
         }
         Reply::Bulk(bytes) => text(BULK, bytes),
         Reply::Verbatim(words) => text(VERBATIM, words.as_bytes()),
@@ -67,21 +65,21 @@ pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
         Reply::Double(number) => put_double(DOUBLE, *number, to),
         Reply::Decimal(number) => put_double(DECIMAL, *number, to),
         Reply::Boolean(truth) => to.put_slice(&[BOOLEAN, u8::from(*truth)]),
-        Reply::Array(replies) => put_all(ARRAY, replies, format, to),
-        Reply::Set(replies) => put_all(SET, replies, format, to),
-        Reply::Map(pairs) => put_pairs(MAP, pairs, format, to),
+        Reply::Array(replies) => put_all(ARRAY, replies, to),
+        Reply::Set(replies) => put_all(SET, replies, to),
+        Reply::Map(pairs) => put_pairs(MAP, pairs, to),
         Reply::Strings(strings) => put_strings(strings, to),
-        Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, format, to),
-        Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, format, to),
+        Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, to),
+        Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, to),
         Reply::ByProtocol(both) => {
             to.put_u8(BY_PROTOCOL);
             for reply in &both[..] {
-                put(reply, format, to);
+                put(reply, to);
             }
         }
         Reply::Publishing(publishing) => {
             to.put_u8(PUBLISHING);
-            put(&publishing.reply, format, to);
+            put(&publishing.reply, to);
             put_count(publishing.messages.len(), to);
             for Publication { audience, channel, message } in &publishing.messages {
                 to.put_u8(*audience as u8);
@@ -123,24 +121,24 @@ pub fn reply_bytes(reply: &Reply) -> u64 {
     }
 }
 
-fn put_all(kind: u8, replies: &[Reply], format: ErrorFormat, to: &mut BytesMut) {
+fn put_all(kind: u8, replies: &[Reply], to: &mut BytesMut) {
     to.put_u8(kind);
     put_count(replies.len(), to);
     for reply in replies {
-        put(reply, format, to);
+        put(reply, to);
     }
 }
 
-fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], format: ErrorFormat, to: &mut BytesMut) {
+fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], to: &mut BytesMut) {
     to.put_u8(kind);
     put_count(pairs.len(), to);
     for (first, second) in pairs {
-        put(first, format, to);
-        put(second, format, to);
+        put(first, to);
+        put(second, to);
     }
 }
 
-/// Encodes the strings as the equivalent array, set, map or pairs, which every release can decode.
+/// Encodes the strings as the equivalent array, set, map or pairs.
 fn put_strings(strings: &Strings, to: &mut BytesMut) {
     to.put_u8(match strings.container() {
         Container::Array => ARRAY,
@@ -232,7 +230,7 @@ mod tests {
         let publishing = Reply::Integer(1).publishing(vec![message("a"), message("")]);
         let reply = Reply::Array(vec![Reply::Ok, publishing]);
         let mut body = BytesMut::new();
-        put(&reply, ErrorFormat::Typed, &mut body);
+        put(&reply, &mut body);
         assert!(body.len() as u64 <= reply_bytes(&reply));
         assert_eq!(get(&mut Reader::new(body.freeze())), Ok(reply));
     }

@@ -342,16 +342,9 @@ impl Evaluation<'_> {
         self.groups.stop_if_dry_run()?;
 
         let record = match record {
-            Some(key) if !own_writes.is_empty() => Some((
-                key,
-                IdempotencyRecord::new(
-                    &key.tree_key,
-                    requests,
-                    &reply(),
-                    self.groups.local,
-                    self.groups.now_ms,
-                ),
-            )),
+            Some(key) if !own_writes.is_empty() => {
+                Some((key, IdempotencyRecord::new(&key.tree_key, requests, &reply(), self.groups.now_ms)))
+            }
             _ => None,
         };
         let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);

@@ -10,7 +10,6 @@ use crate::evaluate::script::remote_reads::RemoteReads;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
 use kvorum_model::{ErrorReply, Stop, expired_since};
@@ -103,11 +102,10 @@ impl<'g> Groups<'g> {
         group.shards.contains(shard).then_some((index, group))
     }
 
-    /// Returns whether the batch reads the present state from leaders that know all kinds of queries. Reads of earlier
-    /// states hold no locks, which their grant of zero shows.
-    pub(super) fn supports_all_queries(&self) -> bool {
-        self.local.has(Feature::BatchQueries)
-            && self.locked.first().is_none_or(|group| group.grant != GrantId::ZERO)
+    /// Returns whether the batch reads the present state. Reads of earlier states hold no locks, which their grant of
+    /// zero shows.
+    pub(super) fn reads_present(&self) -> bool {
+        self.locked.first().is_none_or(|group| group.grant != GrantId::ZERO)
     }
 
     pub(super) fn is_locked(&self, shard: ShardId, lock: u64) -> bool {
@@ -250,7 +248,7 @@ impl<'g> Groups<'g> {
         let (shard, key) = place.clone();
         let is_locked = self.is_locked(shard, lock_of(&key));
         let should_read_ahead = self.read_ahead.borrow_mut().note_miss();
-        let query = if should_read_ahead && self.supports_all_queries() {
+        let query = if should_read_ahead && self.reads_present() {
             Query::Entries { key, with_value }
         } else {
             Query::Entry { key, with_value }

@@ -56,11 +56,11 @@ impl<'v> GroupsView<'v> {
     }
 
     /// Records the use of a key. If it is not locked, the command continues as a dry run, which only finds the keys to
-    /// lock for its next run. If the leaders cannot serve a dry run, the task is deferred instead.
+    /// lock for its next run. A read of an earlier state makes no dry run.
     pub(super) fn use_key(&self, key: &[u8]) -> Result<(), Stop> {
         let shard = self.shard_of(key);
         let lock = user_lock(key);
-        if self.groups.is_locked(shard, lock) || !self.groups.supports_all_queries() {
+        if self.groups.is_locked(shard, lock) || !self.groups.reads_present() {
             return self.groups.use_key(self.namespace, shard, lock);
         }
 
@@ -85,7 +85,7 @@ impl<'v> GroupsView<'v> {
     }
 
     fn may_use_indexes(&self) -> bool {
-        self.groups.supports_all_queries() && !self.groups.has_staged.get()
+        self.groups.reads_present() && !self.groups.has_staged.get()
     }
 
     /// Asks the leader of a collection for a read of `range`, through its indexes if they apply. Without them there is no

@@ -3,8 +3,7 @@
 //! A cursor is a digest of a key. A page must therefore not end at a hidden key, and a cursor that the caller has
 //! computed from a guessed name must not show whether that key exists.
 //!
-//! The caller's rules travel in the command, as `MATCH` options that a later one overrides. Release 0.3.0 thus
-//! executes the same command without them, and the hidden keys are still removed from its reply.
+//! The caller's rules travel in the command, as `MATCH` options that a later one overrides.
 
 use crate::evaluate::script::guard::{Guards, ScriptGuard};
 use crate::session::Request;

@@ -6,12 +6,12 @@ use crate::cache::ranks::RankChanges;
 use crate::evaluate::collections::tree_elements::add_element;
 use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::kept_records::RecordKeeper;
-use crate::evaluate::standalone::multi_shard::add_effect;
 use crate::local_store::LocalStore;
 use crate::namespaces::pending_reads::PendingReads;
-use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange, has_test_mutation};
 use kvorum_engine::Attributes;
+use kvorum_model::Effect;
 use kvorum_replica::{ShardReplica, WriteSet};
 use kvorum_sync::OpId;
 use smallvec::SmallVec;
@@ -153,4 +153,14 @@ pub fn keep_records(local: &LocalStore, replica: &ShardReplica, items: &mut [Ite
             uncommitted.into_iter().filter(|op| !item.reads.contains(op)).collect();
         item.reads.extend(new_dependencies);
     }
+}
+
+/// Adds an effect to an item's write set.
+fn add_effect(writes: &mut WriteSet, effect: &Effect<'_>) {
+    with_user_key(effect.key(), |key| match effect {
+        Effect::Put { value, expires_at, value_type, .. } => {
+            writes.put(key, value.as_slice(), Attributes { expires_at: *expires_at, tag: value_type.tag() });
+        }
+        Effect::Delete { .. } => writes.delete(key, Attributes::default()),
+    });
 }

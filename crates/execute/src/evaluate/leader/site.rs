@@ -17,7 +17,6 @@ use crate::evaluate::view::BufferView;
 use crate::namespaces::pending_reads::PendingReads;
 use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, has_test_mutation};
 use kvorum_engine::Tree;
 use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, SpaceUse, Stop};
@@ -335,10 +334,6 @@ impl Site for LeaderSite<'_, '_> {
     fn is_held(&self, namespace: NamespaceId, key: Option<&[u8]>) -> bool {
         let shards = self.context.shards;
         shards.count == namespace.shards() || key.is_some_and(|key| shards.contains(shard_of(namespace, key)))
-    }
-
-    fn can_hold_all(&self) -> bool {
-        self.context.local.has(Feature::CrossGroupTransactions)
     }
 
     fn pending_reads_in(&self, shard: ShardId) -> Option<&PendingReads> {

@@ -13,7 +13,6 @@ use crate::evaluate::site::{Isolation, Read, Site};
 use crate::evaluate::view::BufferView;
 use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, NamespaceId};
 use kvorum_model::{Cause, Flags, Keyspace, Reply, Run, Stop, expired_since};
 use std::collections::BTreeSet;
@@ -91,15 +90,13 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         let mut namespaces = BTreeSet::from_iter(requests.iter().map(|request| request.namespace));
         namespaces.extend(&databases);
 
-        let is_replicated = self.site.led_group().is_some();
         LongUnit {
             requests: OwnedRequests::of(requests),
             transaction,
             shards: namespaces.into_iter().map(|namespace| self.shards(namespace)).collect(),
             databases,
-            is_replicated,
+            is_replicated: self.site.led_group().is_some(),
             may_be_brief,
-            can_stage: self.local.has(Feature::LongCommands) && (is_replicated || self.site.can_hold_all()),
             seed: self.seeds.of(self.index, &self.local.cursors),
         }
     }

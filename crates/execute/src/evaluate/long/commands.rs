@@ -256,8 +256,7 @@ impl Pacing for Command<'_> {
             reach!("path/long-command");
             // Each piece takes a version, possibly the one that a script was promised (see `version_misses`). A flush is
             // stored later than the pieces, and would delete them.
-            let can_stage =
-                run.unit.can_stage && run.plan.version_misses == 0 && !call.follows_flush(&[self.earlier]);
+            let can_stage = run.plan.version_misses == 0 && !call.follows_flush(&[self.earlier]);
             let staging = CommandStaging { run, namespace, spec: call.spec, admission: call.admission };
             let pace = if can_stage { Pace::Long(&staging) } else { Pace::Unlimited };
 

@@ -19,8 +19,6 @@ pub struct LongUnit {
     pub(super) is_replicated: bool,
     /// Whether the unit has left the latches for disk reads or holds, and not for the amount of its work.
     pub(super) may_be_brief: bool,
-    /// Whether large results can be stored in pieces.
-    pub(super) can_stage: bool,
     /// The value from which the seeds of the commands derive.
     pub(super) seed: u64,
 }

@@ -6,13 +6,10 @@ use super::basis::GroupState;
 use super::run::UnitRun;
 use crate::base::commit_records::user_lock;
 use crate::evaluate::disk::pending_read::PendingRead;
-use crate::evaluate::script::elsewhere;
-use crate::evaluate::script::script_keys::multi_shard_error;
 use crate::evaluate::script::time_limit::Holder;
 use crate::evaluate::snapshot_view::{failed, first_expiry, visit_elements};
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_commit::Contact;
 use kvorum_engine::{Found, FoundKind, FoundVersion, Tree, View as TreeView};
@@ -46,7 +43,7 @@ impl<'v> UnitView<'v> {
         let UnitRun { local, footprint, .. } = self.run;
         let shard = shard_of(self.namespace, key);
         if !self.run.unit.reaches(shard.into()) {
-            return Err(self.leave_group(elsewhere(key)));
+            return Err(self.leave_group());
         }
 
         let group = self.run.basis.group(shard).ok_or(Stop::WouldRead)?;
@@ -80,7 +77,7 @@ impl<'v> UnitView<'v> {
     pub(super) fn use_all(&self) -> Result<(), Stop> {
         let shards = ShardRange::all_of(self.namespace);
         if !self.run.unit.reaches(shards) {
-            return Err(self.leave_group(multi_shard_error()));
+            return Err(self.leave_group());
         }
 
         self.run.footprint.borrow_mut().has_all_keys = true;
@@ -91,11 +88,8 @@ impl<'v> UnitView<'v> {
         Ok(())
     }
 
-    /// Stops the run, so that the gateway node repeats the unit across groups. Returns `error` if it cannot.
-    fn leave_group(&self, error: Stop) -> Stop {
-        if !self.run.local.has(Feature::CrossGroupTransactions) {
-            return error;
-        }
+    /// Stops the run, so that the gateway node repeats the unit across groups.
+    fn leave_group(&self) -> Stop {
         self.run.footprint.borrow_mut().leaves_group = true;
         Stop::WouldRead
     }
@@ -280,16 +274,12 @@ impl View for UnitView<'_> {
         self.run.footprint.borrow_mut().uses_versions = true;
     }
 
-    /// Returns whether the run can reach all keys. If it cannot, it stops to be repeated across groups where the cluster
-    /// supports that.
+    /// If the run cannot reach all keys, it stops to be repeated across groups.
     fn has_all_slots(&self) -> Result<bool, Stop> {
         if self.run.unit.reaches(ShardRange::all_of(self.namespace)) {
             return Ok(true);
         }
-        match self.leave_group(multi_shard_error()) {
-            Stop::Error(_) => Ok(false),
-            stop => Err(stop),
-        }
+        Err(self.leave_group())
     }
 
     /// Each command has a view on top of this one, with its own seed.

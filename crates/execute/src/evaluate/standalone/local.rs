@@ -1,17 +1,14 @@
 //! Execution on the node's own trees, under the latches of all shards that are written to. The changes of one
-//! input buffer form one batch, and a reply depends on the highest sequence read or written. Standalone nodes
-//! use this path. So do replicated nodes for a transaction over several shards of which they have the only
-//! replica: see [`multi_shard`](super::multi_shard).
+//! input buffer form one batch, and a reply depends on the highest sequence read or written.
 
 mod reads;
 mod records;
 
 use super::change_records::ChangeRecords;
-use super::multi_shard::{Replicated, add_effect};
 use super::plan::{KnownShard, Plan};
 use crate::base::limits::{effect_bytes, effects_bytes};
 use crate::cache::ranks::RankChanges;
-use crate::evaluate::collections::tree_elements::{add_element, put_element};
+use crate::evaluate::collections::tree_elements::put_element;
 use crate::evaluate::disk::cache_miss::{Capacity, Needs};
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::pending_read::PendingRead;
@@ -27,10 +24,10 @@ use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use crate::namespaces::shard::Latches;
 use crate::session::Request;
-use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardId, SpareBatch, full_disk};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
-use kvorum_model::{Effect, Effects, ErrorReply, Reply, SpaceUse, Stop};
+use kvorum_model::{Effect, Effects, ElementChanges, ErrorReply, Reply, SpaceUse, Stop};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,16 +88,23 @@ pub(crate) struct LocalSite<'n> {
     stamp: Cell<Option<u64>>,
     /// Whether the command has read or deleted data that an earlier command of the same input buffer wrote.
     is_dependent: Cell<bool>,
-    /// Set if the writes go through the shards' replicas instead of directly to the store.
-    pub(crate) replicated: Option<Replicated>,
     /// The changes that `batch` makes to sorted sets with cached state.
     rank_changes: RankChanges,
     /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
     changes: Option<Box<ChangeRecords>>,
-    /// Whether nothing will read or restore the versions that `batch` overwrites, because there is no history and no replica.
+    /// Whether nothing will read or restore the versions that `batch` overwrites, because there is no history.
     supersedes: bool,
     /// The shards that `batch` clears.
     cleared: BTreeSet<ShardId>,
+}
+
+/// What has become of a batch.
+pub(crate) enum BatchOutcome {
+    Stored,
+    /// The store has no capacity at the moment, so the requests of the batch must run again.
+    Full(Capacity),
+    /// The store has refused the batch with this error, which also replaces the replies that have assumed the write.
+    Refused(Reply),
 }
 
 /// An evaluation of requests directly on this node's trees.
@@ -118,16 +122,14 @@ impl<'f> LocalEvaluation<'f, '_> {
         idempotency_key: Option<&'f [u8]>,
     ) -> Self {
         let mut latches = Latches::take(&local.namespaces, &plan.latches);
-        let has_history = plan.standalone && latches.writers().any(|writer| writer.window.is_some());
+        let has_history = latches.writers().any(|writer| writer.window.is_some());
 
         // Read the clock after taking the latches, so that the time is not earlier than that of any visible
         // write.
         let now_ms = local.time.now();
 
         let mut batch = SpareBatch::take();
-        if plan.standalone {
-            renew_exhausted_epochs(local, &mut latches, &mut batch);
-        }
+        renew_exhausted_epochs(local, &mut latches, &mut batch);
 
         let has_holds = !local.long_commands.holds.is_empty();
         let changes = has_history.then(Box::default);
@@ -153,10 +155,9 @@ impl<'f> LocalEvaluation<'f, '_> {
                     known: KnownShard::default(),
                     stamp: Cell::default(),
                     is_dependent: Cell::default(),
-                    replicated: None,
                     rank_changes: RankChanges::default(),
                     changes,
-                    supersedes: plan.standalone && !has_history && !plan.wants_history,
+                    supersedes: !has_history && !plan.wants_history,
                     cleared: BTreeSet::new(),
                 },
                 local,
@@ -183,27 +184,24 @@ impl<'f> LocalEvaluation<'f, '_> {
 }
 
 impl Evaluation<'_, '_, LocalSite<'_>> {
-    /// Writes the batch. The requests from `next` on go into a new one. If the store refuses the batch,
-    /// returns `Capacity` when waiting may help; otherwise returns the error, which also replaces the replies
-    /// that assumed the write. That error comes as `Ok(Some(reply))`, and `Ok(None)` means success.
-    pub(crate) fn write(&mut self, next: usize) -> Result<Option<Reply>, Capacity> {
+    /// Writes the batch. The requests from `next` on go into a new one.
+    pub(crate) fn write(&mut self, next: usize) -> BatchOutcome {
         let BufferView { site, overlay, .. } = &mut self.view;
         site.add_overlay_to_batch(overlay);
-        site.keep_idempotency_records();
 
         let from = std::mem::replace(&mut site.batch_from, next);
         let dependents = std::mem::take(&mut site.dependents);
         let Err(error) = site.write_batch() else {
             // The batch was written, so changes to collection elements can now be read from the trees.
             self.view.overlay.forget_elements();
-            return Ok(None);
+            return BatchOutcome::Stored;
         };
 
         // The batch was refused, so reset the overlay, through which later commands would otherwise see
         // writes that were never stored.
         self.view.overlay.reset();
         if let Some(retry_after) = self.view.retry_delay(&error) {
-            return Err(Capacity { from, retry_after });
+            return BatchOutcome::Full(Capacity { from, retry_after });
         }
 
         // Discard the prefetched data. The overlay (the in-memory view of this input buffer's writes) was
@@ -211,7 +209,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         // overwritten.
         self.view.fetched = Fetched::none();
         self.view.site.failed.extend(dependents.into_iter().map(|index| (index, error.reply())));
-        Ok(Some(error.reply()))
+        BatchOutcome::Refused(error.reply())
     }
 
     /// Replaces the replies that assumed a refused write with errors.
@@ -229,7 +227,6 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         // Register the read, so that concurrent writes to its key are detected, only if the key's shard is
         // latched. Other keys need not be read in their newest state.
         needs.into_work(rest, &mut |shard, key| {
-            let shard = latches.group(shard).map_or(shard, |group| group.first);
             let writer = latches.get_mut(shard);
             let pending_read =
                 writer.map(|writer| PendingRead::begin(handle, shard, key, &mut writer.pending_reads));
@@ -253,7 +250,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
 
         site.space_use = site.space_use.max(self.effects.space_use());
         if self.effects.clears_all() {
-            site.clear(namespace);
+            site.clear_between_writes(namespace);
             overlay.clear(namespace);
         }
 
@@ -267,24 +264,9 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             }
         }
 
+        let elements = self.effects.elements();
         for effect in effects {
-            let shard = site.known.shard_of(namespace, effect.key());
-            let writer = site.latches.writer(shard);
-            writer.pending_reads.written(effect.key());
-            let version = match namespace.mode() {
-                Mode::Available => stamp(site.local, &site.stamp),
-                Mode::Strong => writer.write(),
-            };
-
-            let tree = written_tree(site.local, shard);
-            site.rank_changes.add(
-                &site.local.ranks,
-                tree,
-                version,
-                effect,
-                shard.index,
-                self.effects.elements(),
-            );
+            let (shard, version) = site.begin_write(namespace, effect, elements);
 
             // Hold the write in the overlay instead of adding it to the batch now. A key that is written
             // repeatedly, such as that of a large list, then appears only once in the batch.
@@ -297,15 +279,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             }
         }
 
-        let elements = self.effects.elements();
-        for (key, change) in elements.iter() {
-            let shard = site.known.shard_of(namespace, change.owner.as_slice());
-            // The elements of a collection are written at the same version (op id) as the entry under the
-            // collection's key.
-            let version = site.latches.writer(shard).write();
-            put_element(&mut site.batch, written_tree(site.local, shard), version, key, change);
-            site.record_element(shard, key, change);
-        }
+        site.put_elements(namespace, elements);
         if !is_last {
             overlay.extend_elements(namespace, elements);
         }
@@ -315,23 +289,64 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
 impl LocalSite<'_> {
     /// Adds the deletion of all keys of a namespace, whose shards are all latched, to the batch. It also outdates their
     /// disk reads in progress, and records the flush for the history and for keeping the idempotency records.
-    fn clear(&mut self, namespace: NamespaceId) {
-        for shard in ShardId::all_of(namespace) {
+    fn clear_trees(&mut self, namespace: NamespaceId) {
+        for (shard, tree) in self.local.trees(namespace) {
             let writer = self.latches.writer(shard);
             writer.pending_reads.all_written();
+            self.batch.clear(tree, writer.write());
 
-            if let Some(tree) = self.local.tree(shard) {
-                // The clear (a tombstone for the whole tree) gets an op id of its own, ordered after all
-                // earlier writes and before all later ones.
-                writer.close();
-                self.batch.clear(tree, writer.write());
-                writer.close();
-
-                self.cleared.insert(shard);
-                if let Some(keys) = self.changed_keys(shard) {
-                    keys.flush();
-                }
+            self.cleared.insert(shard);
+            if let Some(keys) = self.changed_keys(shard) {
+                keys.flush();
             }
+        }
+    }
+
+    /// Like [`LocalSite::clear_trees`], outside a transaction. The clear gets an op id of its own, which is ordered after
+    /// all earlier writes and before all later ones.
+    fn clear_between_writes(&mut self, namespace: NamespaceId) {
+        self.close_op_ids(namespace);
+        self.clear_trees(namespace);
+        self.close_op_ids(namespace);
+    }
+
+    fn close_op_ids(&mut self, namespace: NamespaceId) {
+        for (shard, _) in self.local.trees(namespace) {
+            self.latches.writer(shard).close();
+        }
+    }
+
+    /// Assigns a version to the write of a key, and returns it with the key's shard. Also outdates the key's disk reads
+    /// in progress, and notes what the write and its `elements` change in a cached sorted set.
+    #[inline]
+    fn begin_write(
+        &mut self,
+        namespace: NamespaceId,
+        effect: &Effect<'_>,
+        elements: &ElementChanges<'_>,
+    ) -> (ShardId, u64) {
+        let shard = self.known.shard_of(namespace, effect.key());
+        let writer = self.latches.writer(shard);
+        writer.pending_reads.written(effect.key());
+        let version = match namespace.mode() {
+            Mode::Available => stamp(self.local, &self.stamp),
+            Mode::Strong => writer.write(),
+        };
+
+        let tree = written_tree(self.local, shard);
+        self.rank_changes.add(&self.local.ranks, tree, version, effect, shard.index, elements);
+        (shard, version)
+    }
+
+    /// Adds the elements of large collections to the batch. They get the same version as the entry under the key of
+    /// their collection.
+    #[inline]
+    fn put_elements(&mut self, namespace: NamespaceId, elements: &ElementChanges<'_>) {
+        for (key, change) in elements.iter() {
+            let shard = self.known.shard_of(namespace, change.owner.as_slice());
+            let version = self.latches.writer(shard).write();
+            put_element(&mut self.batch, written_tree(self.local, shard), version, key, change);
+            self.record_element(shard, key, change);
         }
     }
 
@@ -340,13 +355,13 @@ impl LocalSite<'_> {
     fn add_overlay_to_batch(&mut self, overlay: &mut Overlay<'_>) {
         self.waiting_bytes = 0;
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
-            self.put(written_tree(self.local, shard), *version, *namespace, effect);
-            self.record_effect(shard, effect);
+            self.put(shard, *version, *namespace, effect);
         }
     }
 
-    /// Adds the put or delete of a user key to the batch, at `version`.
-    fn put(&mut self, tree: &Tree, version: u64, namespace: NamespaceId, effect: &Effect<'_>) {
+    /// Adds the put or delete of a user key to the batch, at `version`, and notes it for the history.
+    fn put(&mut self, shard: ShardId, version: u64, namespace: NamespaceId, effect: &Effect<'_>) {
+        let tree = written_tree(self.local, shard);
         let LocalSite { local, batch, .. } = self;
         let stored_tag = |tag| match namespace.mode() {
             Mode::Strong => tag,
@@ -364,10 +379,11 @@ impl LocalSite<'_> {
             }
         });
 
-        // Without a history or a replica, the engine need not keep the version that this overwrites.
+        // Without a history, the engine need not keep the version that this overwrites.
         if self.supersedes {
             self.batch.supersede(tree);
         }
+        self.record_effect(shard, effect);
     }
 
     /// Adds the idempotency records of the shards that the batch clears to the batch, so that they survive the flush.
@@ -390,6 +406,8 @@ impl LocalSite<'_> {
     /// Writes the batch, if there is anything in it, together with its change records and, if needed, the current time.
     /// Then tells the latched writers and the caches of sorted sets whether the store has accepted it.
     fn write_batch(&mut self) -> Result<(), Error> {
+        self.keep_idempotency_records();
+
         // Persisting the time keeps expired keys expired after a restart. It is due if a reply relies on a recent expiry,
         // and otherwise goes with a write now and then.
         let persists_time = self.dependencies.take_on_time()
@@ -480,14 +498,17 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     return Err(Needs::NewRound);
                 }
 
-                let refused = evaluation.write(ended.index).map_err(Needs::Capacity)?;
-                if let Some(error) = refused
-                    && (evaluation.view.site.is_dependent.get()
-                        || error.error().is_some_and(ErrorReply::is_temporary))
-                {
+                match evaluation.write(ended.index) {
+                    BatchOutcome::Full(capacity) => return Err(Needs::Capacity(capacity)),
                     // The command depends on a write of the refused batch, or the refusal ends the pipeline.
-                    evaluation.effects.clear();
-                    return Ok(error);
+                    BatchOutcome::Refused(error)
+                        if evaluation.view.site.is_dependent.get()
+                            || error.error().is_some_and(ErrorReply::is_temporary) =>
+                    {
+                        evaluation.effects.clear();
+                        return Ok(error);
+                    }
+                    BatchOutcome::Stored | BatchOutcome::Refused(_) => {}
                 }
             }
 
@@ -511,20 +532,18 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             return Err(Stop::Error(ErrorReply::new(text)));
         }
 
-        site.clear(namespace);
+        site.clear_between_writes(namespace);
         site.is_dependent.set(true);
         Ok(())
     }
 
-    /// Adds an idempotency record to the batch, or to the shard's future log entry if the writes go through replicas.
+    /// Adds an idempotency record to the batch.
     fn add_idempotency_record(&mut self, shard: ShardId, record: IdempotencyRecord) {
         let IdempotencyRecord { key, value, expires_at } = record;
         let attributes = Attributes { expires_at: Some(expires_at), tag: 0 };
 
-        if let Some(replicated) = &mut self.replicated {
-            replicated.writes(shard).put(&key, &value, attributes);
-        } else if let Some(tree) = self.local.tree(shard) {
-            // Only the cancellation of a read can find no tree, and it has nothing to prevent.
+        // Only the cancellation of a read can find no tree, and it has nothing to prevent.
+        if let Some(tree) = self.local.tree(shard) {
             let writer = self.latches.writer(shard);
             writer.pending_reads.outdate_readers(&key);
             self.batch.put(tree, &key, writer.write(), &value, attributes);
@@ -532,7 +551,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
     }
 
     /// Stores a transaction atomically: the clears, keys and elements in the overlay, and its idempotency record. They
-    /// form one batch on a standalone node, and otherwise one log entry for each replica group.
+    /// form one batch, and share one op id in each shard.
     fn store(
         evaluation: &mut Evaluation<'_, 'r, Self>,
         record: Option<(ShardId, IdempotencyRecord)>,
@@ -540,64 +559,24 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         let BufferView { site, overlay, .. } = &mut evaluation.view;
 
         for namespace in overlay.cleared() {
-            for (shard, tree) in site.local.trees(*namespace) {
-                let writer = site.latches.writer(shard);
-                writer.pending_reads.all_written();
-                match &mut site.replicated {
-                    Some(replicated) => replicated.writes(shard).clear(),
-                    None => site.batch.clear(tree, writer.write()),
-                }
-
-                site.cleared.insert(shard);
-                if let Some(keys) = site.changed_keys(shard) {
-                    keys.flush();
-                }
-            }
+            site.clear_trees(*namespace);
         }
 
-        for change in overlay.changes() {
-            let shard = shard_of(change.namespace, change.effect.key());
-            let tree = written_tree(site.local, shard);
-            let writer = site.latches.writer(shard);
-            writer.pending_reads.written(change.effect.key());
-
-            match &mut site.replicated {
-                Some(replicated) => add_effect(replicated.writes(shard), &change.effect),
-                None => {
-                    let version = writer.write();
-                    site.put(tree, version, change.namespace, &change.effect);
-                    site.record_effect(shard, &change.effect);
-                    if let Some(elements) = overlay.elements(change.namespace) {
-                        let ranks = &site.local.ranks;
-                        site.rank_changes.add(ranks, tree, version, &change.effect, shard.index, elements);
-                    }
-                }
-            }
+        let no_elements = ElementChanges::default();
+        for Change { namespace, effect, .. } in overlay.changes() {
+            let elements = overlay.elements(*namespace).unwrap_or(&no_elements);
+            let (shard, version) = site.begin_write(*namespace, effect, elements);
+            site.put(shard, version, *namespace, effect);
         }
-
-        for (namespace, changes) in overlay.all_elements() {
-            for (key, change) in changes.iter() {
-                let shard = shard_of(*namespace, change.owner.as_slice());
-                let tree = written_tree(site.local, shard);
-                let writer = site.latches.writer(shard);
-                match &mut site.replicated {
-                    Some(replicated) => add_element(replicated.writes(shard), key, change),
-                    None => put_element(&mut site.batch, tree, writer.write(), key, change),
-                }
-                site.record_element(shard, key, change);
-            }
+        for (namespace, elements) in overlay.all_elements() {
+            site.put_elements(*namespace, elements);
         }
-
         if let Some((shard, record)) = record {
             site.add_idempotency_record(shard, record);
         }
-        site.keep_idempotency_records();
 
         site.space_use = overlay.space_use;
-        match site.replicated {
-            Some(_) => site.propose(overlay),
-            None => site.write_batch(),
-        }
+        site.write_batch()
     }
 }
 

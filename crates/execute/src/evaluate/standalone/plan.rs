@@ -23,8 +23,6 @@ pub(crate) struct Plan {
     /// Whether the first request that cannot be evaluated here, the one at index `ready`, involves other
     /// nodes.
     pub(crate) elsewhere: bool,
-    /// Whether the requests run in standalone mode, without any replica.
-    pub(crate) standalone: bool,
     /// The shard of each ready request's first key, if it was computed for the latches.
     pub(crate) shards: SmallVec<Option<ShardId>, 16>,
     /// The strictest durability class among the namespaces that are touched.
@@ -67,13 +65,12 @@ impl KnownShard {
 
 impl Plan {
     /// Creates an empty plan.
-    pub(crate) fn new(guard: Option<&StandaloneGuard<'_>>) -> Plan {
+    pub(crate) fn new() -> Plan {
         Plan {
             latches: ShardSet::default(),
             ready: 0,
             work: None,
             elsewhere: false,
-            standalone: guard.is_some(),
             shards: SmallVec::new(),
             durability: Durability::Buffered,
             wants_history: false,
@@ -81,16 +78,15 @@ impl Plan {
     }
 
     /// Plans the leading requests, up to the first that needs preparatory work or other nodes. The plan has their latches
-    /// and the strictest durability of their namespaces. A `guard` means standalone mode, and tells which namespaces are
-    /// served in that mode.
+    /// and the strictest durability of their namespaces. `guard` tells which namespaces are served in standalone mode.
     pub(crate) fn of(
         local: &LocalStore,
         session_durability: Option<Durability>,
         requests: &[Request<'_>],
         isolation: Isolation,
-        guard: Option<&StandaloneGuard<'_>>,
+        guard: &StandaloneGuard<'_>,
     ) -> Plan {
-        let mut plan = Plan::new(guard);
+        let mut plan = Plan::new();
         let mut previous: Option<&Namespace> = None;
         let mut follows_write = false;
 
@@ -103,7 +99,7 @@ impl Plan {
                         plan.work = Some(Work::Dropped(request.namespace));
                         break;
                     };
-                    if guard.is_some_and(|guard| !guard.covers(namespace)) {
+                    if !guard.covers(namespace) {
                         plan.elsewhere = true;
                         break;
                     }
@@ -116,7 +112,7 @@ impl Plan {
             };
             previous = Some(namespace);
 
-            plan.work = plan.work_before(local, namespace, request);
+            plan.work = work_before(local, namespace, request);
             if plan.work.is_some() {
                 break;
             }
@@ -175,24 +171,21 @@ impl Plan {
 
         self.shards.push(first_shard);
     }
+}
 
-    /// Returns the work that must be done before a request can write to its namespace.
-    fn work_before(&self, local: &LocalStore, namespace: &Namespace, request: &Request<'_>) -> Option<Work> {
-        if !matches!(request.spec.run, Run::Data(_)) || !request.spec.is_write() {
-            return None;
-        }
-
-        let is_available = request.namespace.mode() == Mode::Available;
-        // Trees are created here only for available namespaces and on a standalone node. In a replicated
-        // strong namespace, each replica creates its own.
-        if !namespace.has_trees() && (is_available || self.standalone) {
-            return Some(Work::Trees(request.namespace));
-        }
-
-        // The timestamps of writes to an available namespace must stay below a bound that is stored in advance.
-        let lacks_stamp_bound = is_available && !local.hybrid.is_bounded(local.time.now());
-        lacks_stamp_bound.then_some(Work::StampBound)
+/// Returns the work that must be done before a request can write to its namespace.
+fn work_before(local: &LocalStore, namespace: &Namespace, request: &Request<'_>) -> Option<Work> {
+    if !matches!(request.spec.run, Run::Data(_)) || !request.spec.is_write() {
+        return None;
     }
+    if !namespace.has_trees() {
+        return Some(Work::Trees(request.namespace));
+    }
+
+    // The timestamps of writes to an available namespace must stay below a bound that is stored in advance.
+    let is_available = request.namespace.mode() == Mode::Available;
+    let lacks_stamp_bound = is_available && !local.hybrid.is_bounded(local.time.now());
+    lacks_stamp_bound.then_some(Work::StampBound)
 }
 
 /// Returns whether a command is evaluated under latches: it writes, or it needs a consistent view of several

@@ -161,10 +161,11 @@ mod tests {
     fn a_read_takes_a_latch_only_after_a_write_of_its_round() {
         let mut node = TestStore::new(1);
         node.run("SET a 1");
+        let guard = node.local.standalone().unwrap();
         let latches = |lines: &[&str]| {
             with_requests(NamespaceId::ZERO, lines, |requests| {
                 let round = without_trailing_reads(requests);
-                Plan::of(&node.local, None, round, Isolation::Each, None).latches.iter().count()
+                Plan::of(&node.local, None, round, Isolation::Each, &guard).latches.iter().count()
             })
         };
 

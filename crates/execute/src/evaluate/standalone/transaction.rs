@@ -1,24 +1,20 @@
 //! `MULTI`/`EXEC` and `WATCH`: atomic execution of several requests.
 
 use super::paced_commit;
-use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::prefetch::Prefetch;
-use crate::evaluate::{
-    Isolation, LocalEvaluation, Plan, Proposed, Seeds, TransactionResult, idempotency_record_key,
-};
+use crate::evaluate::{Isolation, LocalEvaluation, Plan, Seeds, TransactionResult, idempotency_record_key};
 use crate::local_store::LocalStore;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId};
+use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_model::Invariant;
-use kvorum_replica::Outbox;
-use kvorum_sync::OpId;
 use std::sync::Arc;
 
 /// Executes a transaction in standalone mode. Returns [`Step::Elsewhere`] if any part of it cannot run in
-/// that mode.
+/// that mode. A blocked transaction has written nothing, and keeps its idempotency key and its random seed for the next
+/// attempt.
 pub fn transaction(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -31,35 +27,6 @@ pub fn transaction(
         return Step::Elsewhere;
     }
 
-    execute(local, session, requests, watched, Some(guard), &mut |_, _| {})
-}
-
-/// Like [`transaction`], for shards whose only replica is on this node. `carry_out` receives the replicas'
-/// output.
-pub fn transaction_as_sole_replica(
-    local: &Arc<LocalStore>,
-    session: &mut Session,
-    requests: &[Request<'_>],
-    watched: &Watched,
-    carry_out: &mut dyn FnMut(ShardId, Outbox),
-) -> Step<Transaction> {
-    kvorum_catalog::reach!("path/sole-replica");
-    // `mutation` is on only in a test, which drops the idempotency key on purpose.
-    session.request_id.take_if(|_| local.mutation.is(ExecutionPath::SoleReplica));
-    execute(local, session, requests, watched, None, carry_out)
-}
-
-/// Evaluates and stores a transaction. Without a `guard`, its writes go through the replicas of its shards, and
-/// `carry_out` receives their output after the latches are released. A blocked transaction has written nothing, and keeps
-/// its idempotency key and its random seed for the next attempt.
-fn execute(
-    local: &Arc<LocalStore>,
-    session: &mut Session,
-    requests: &[Request<'_>],
-    watched: &Watched,
-    guard: Option<&StandaloneGuard<'_>>,
-    carry_out: &mut dyn FnMut(ShardId, Outbox),
-) -> Step<Transaction> {
     let refused = |error: Error| TransactionOutcome::Error(error.error_reply());
     let mut fetched = std::mem::take(&mut session.fetched);
     if let Some(error) = fetched.error.take() {
@@ -88,9 +55,6 @@ fn execute(
     let seeds = Seeds::from(fetched.seed);
     let mut evaluation =
         LocalEvaluation::local(local, &plan, Isolation::All, &fetched, &seeds, record_key.as_deref());
-    if guard.is_none() && evaluation.replicate(&plan.latches).is_err() {
-        return Step::Elsewhere;
-    }
 
     let watched: Vec<_> =
         watched.keys.iter().map(|(namespace, key, watch)| (*namespace, &key[..], *watch)).collect();
@@ -104,7 +68,6 @@ fn execute(
     };
 
     let (sequence, durability) = evaluation.depends_on();
-    let proposed = evaluation.take_proposed();
     // Release the shards' latches by dropping `evaluation` first, because dropping the prefetched data in
     // `fetched` acquires them again.
     drop(evaluation);
@@ -114,14 +77,7 @@ fn execute(
     if outcome.is_ok() {
         session.request_id = None;
     }
-
-    for Proposed { shard, op, out } in proposed {
-        session.written.note(shard, op.map_or(0, OpId::version));
-        carry_out(shard, out);
-    }
-    if guard.is_some() {
-        session.written.sequence = session.written.sequence.max(sequence);
-    }
+    session.written.sequence = session.written.sequence.max(sequence);
 
     match outcome {
         Ok(outcome) => {
@@ -139,7 +95,7 @@ pub fn watch(
     namespace: NamespaceId,
     keys: &[&[u8]],
     watched: &mut Watched,
-    guard: &StandaloneGuard<'_>,
+    _guard: &StandaloneGuard<'_>,
 ) -> Result<Option<Prefetch>> {
     let mut fetched = std::mem::take(&mut session.fetched);
     if let Some(error) = fetched.error.take() {
@@ -150,7 +106,7 @@ pub fn watch(
     }
     watched.check_capacity(keys.len())?;
 
-    let mut plan = Plan::new(Some(guard));
+    let mut plan = Plan::new();
     for key in keys {
         plan.latches.insert(shard_of(namespace, key));
     }

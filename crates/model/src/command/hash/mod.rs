@@ -114,7 +114,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("2.0.0", "Deletes fields of a hash, and the hash if no fields remain."),
     spec("hgetdel", -5, write::hgetdel)
         .key(RW_ACCESS_DELETE)
-        .flags(WRITE.with(Flags::TAKES))
+        .flags(WRITE)
         .arguments(&[KEY, COUNTED_FIELDS])
         .costs(PER_FIELD)
         .events(|change| change.modified(EventClasses::HASH, "hdel"))

@@ -135,7 +135,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[KEY, PATH, Argument::integer("index"), JSON.multiple()])
         .docs(SINCE, "Inserts values into the arrays at a path."),
     removal("json.arrpop", -2, update::arrpop)
-        .flags(Flags::WRITE.with(Flags::TAKES))
+        .flags(Flags::WRITE)
         .arguments(&[
             KEY,
             Argument::one_of("format", &[Argument::word("strings", "STRINGS"), EXPAND1, EXPAND]).token("FORMAT").optional(),

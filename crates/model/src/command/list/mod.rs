@@ -52,7 +52,7 @@ const fn push(name: &'static str, run: DataFn) -> CommandSpec {
 const fn pop(name: &'static str, run: DataFn) -> CommandSpec {
     spec(name, -2, run)
         .key(RW_ACCESS_DELETE)
-        .flags(WRITE.with(Flags::FAST).with(Flags::TAKES))
+        .flags(WRITE.with(Flags::FAST))
         .arguments(POPPED)
         .costs(PER_POPPED)
 }
@@ -72,7 +72,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Removes and returns the last elements of a list, the last one first."),
     spec("lmpop", -4, ends::lmpop)
         .key_specs(&[KeySpec::counted(1, RW_ACCESS_DELETE)])
-        .flags(WRITE.with(Flags::TAKES))
+        .flags(WRITE)
         .arguments(&[
             Argument::integer("numkeys"),
             KEYS,
@@ -84,7 +84,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("7.0.0", "Pops elements from one end of the first non-empty list."),
     spec("lmove", 5, ends::lmove)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(GROWING.with(Flags::TAKES).with(Flags::MOVES))
+        .flags(GROWING.with(Flags::MOVES))
         .arguments(&[
             BOTH_KEYS[0],
             BOTH_KEYS[1],
@@ -100,7 +100,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ),
     spec("rpoplpush", 3, ends::rpoplpush)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(GROWING.with(Flags::TAKES).with(Flags::MOVES))
+        .flags(GROWING.with(Flags::MOVES))
         .arguments(&BOTH_KEYS)
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
         .events(ends::rpoplpush_events)

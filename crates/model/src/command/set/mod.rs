@@ -79,7 +79,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Moves a member from one set to another."),
     spec("spop", -2, random::spop)
         .key(RW_ACCESS_DELETE)
-        .flags(WRITE.with(Flags::TAKES))
+        .flags(WRITE)
         .arguments(&[KEY, COUNT.since("3.2.0")])
         .tips(RANDOM)
         .costs("O(N) amortised, where N is the number of members returned.")

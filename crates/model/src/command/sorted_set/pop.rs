@@ -27,7 +27,7 @@ const PER_KEY_AND_POPPED: &str = "O(N+M) where N is the number of keys and M the
 const fn pop(name: &'static str, run: DataFn) -> CommandSpec {
     spec(name, -2, run)
         .key(RW_ACCESS_DELETE)
-        .flags(Flags::WRITE.with(Flags::FAST).with(Flags::TAKES))
+        .flags(Flags::WRITE.with(Flags::FAST))
         .arguments(KEY_AND_COUNT)
         .costs(super::PER_RETURNED)
 }
@@ -50,7 +50,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     pop("zpopmax", zpopmax).docs("5.0.0", "Removes the members with the highest scores and returns them."),
     spec("zmpop", -4, zmpop)
         .key_specs(&[KeySpec::counted(1, RW_ACCESS_DELETE)])
-        .flags(Flags::WRITE.with(Flags::TAKES))
+        .flags(Flags::WRITE)
         .arguments(&[
             Argument::integer("numkeys"),
             KEYS,

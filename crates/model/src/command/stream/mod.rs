@@ -185,7 +185,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ),
     read("xreadgroup", -7, read::xreadgroup)
         .key_specs(&[streams(4)])
-        .flags(WRITE.with(Flags::BLOCKING).with(Flags::TAKES))
+        .flags(WRITE.with(Flags::BLOCKING))
         .arguments(&[
             Argument::block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
             COUNT,

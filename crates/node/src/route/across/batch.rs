@@ -9,7 +9,6 @@ use crate::route::gateway::router::Router;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest, SpaceClaim};
 use crate::runtime::{Exchange, now};
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange, offload, reach};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
@@ -106,16 +105,16 @@ impl Group {
 
     /// Returns the request that renews the lock, if it is held. While a lock is held, its group cannot declare later
     /// stamps (positions in the namespace's history) final, which would stop the change feed and the standbys during a
-    /// long script. So with `may_raise_stamp`, and until the batch has chosen its stamp, each renewal moves the lower
+    /// long script. So until the batch has chosen its stamp, each renewal moves the lower
     /// bound for that stamp forward by the time that has passed.
-    fn renewal(&self, may_raise_stamp: bool) -> Option<CommitRequest> {
+    fn renewal(&self) -> Option<CommitRequest> {
         let mut state = self.state.lock();
         let grant = state.grant;
         if grant == OpId::ZERO {
             return None;
         }
 
-        if may_raise_stamp && let Some(set_at) = state.stamp_set_at {
+        if let Some(set_at) = state.stamp_set_at {
             let passed_ms = now().micros_since(set_at) / 1000;
             state.stamp = state.stamp.max(Stamp::first_of(state.stamp.time_ms() + passed_ms));
             state.stamp_set_at = Some(now());
@@ -175,9 +174,8 @@ async fn renew_locks(router: Router<'_>, groups: &[Group]) {
     loop {
         tokio::time::sleep(RENEW_EVERY).await;
 
-        let may_raise_stamp = Feature::RisingLockStamps.is_in(router.cluster.control.map().cluster_version());
         let calls = groups.iter().filter_map(|group| -> Option<Boxed<'_, _>> {
-            let request = group.renewal(may_raise_stamp)?;
+            let request = group.renewal()?;
             Some(Box::pin(router.call(group.lock.shards.first, request)))
         });
         _ = tokio::time::timeout(RENEW_EVERY, join(calls.collect())).await;
@@ -345,7 +343,7 @@ impl Batch<'_> {
             let space_use = space_use.map_or(SpaceUse::Removes, |(_, space_use)| *space_use);
             // The evaluation has charged the writes to the size limit on this node, which suffices if it leads the
             // group.
-            state.space = SpaceClaim::new(space_use, leads_group, map.cluster_version());
+            state.space = SpaceClaim::new(space_use, leads_group);
             state.changes = changes;
         }
 

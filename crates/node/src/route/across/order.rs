@@ -34,13 +34,10 @@ impl Router<'_> {
             None => (self.layout(), None),
         };
 
-        // The leaders execute the requests directly if an earlier attempt has begun that way, if the cluster version
-        // has no transactions across groups, or if no request has to wait for another one.
+        // The leaders execute the requests directly if an earlier attempt has begun that way, or if no request has to
+        // wait for another one.
         let has_begun = tried.is_some() || session.has_partial_replies();
-        if has_begun
-            || !layout.can_cross_groups()
-            || self.concurrent_count(&layout, requests, options.read) == requests.len()
-        {
+        if has_begun || self.concurrent_count(&layout, requests, options.read) == requests.len() {
             return self.at_leaders(layout, requests, options, session, tried).await;
         }
 

@@ -8,11 +8,9 @@ use crate::route::gateway::router::{Router, ShardResponse};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::runtime::now;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, reach};
 use kvorum_control::Map;
 use kvorum_execute::idempotency::{OWN_AGE_MS_MAX, OWN_KEYS};
-use kvorum_execute::namespaces::ReplicationMode;
 use kvorum_sync::{Epoch, Moment};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -40,22 +38,8 @@ impl OpenCall {
 }
 
 impl Node {
-    /// Returns whether a write that loses its reply is resolved without an idempotency key.
-    pub fn has_calls(&self) -> bool {
-        let Some(cluster) = self.inner.cluster.get() else { return false };
-        Feature::Calls.is_in(cluster.control.map().cluster_version())
-    }
-
-    /// Returns whether all commands in strong namespaces are forwarded to leaders, which know calls and blocks. This
-    /// never changes back.
-    pub fn forwards_in_calls(&self) -> bool {
-        let mode = self.inner.cluster.get().map(|cluster| cluster.standalone.replication_mode());
-        mode == Some(ReplicationMode::Replicated) && self.has_calls()
-    }
-
     /// Begins a call (one attempt at forwarded writes, whose outcome can be looked up later) for `commands` commands.
-    /// `id` is their idempotency key. Returns `None` if the cluster version is too old, or the server has generated
-    /// `id`.
+    /// `id` is their idempotency key. Returns `None` if the server has generated `id`.
     pub(in crate::route) fn begin_call(
         &self,
         map: &Map,
@@ -65,7 +49,7 @@ impl Node {
         timeout_micros: u64,
     ) -> Option<OpenCall> {
         // A blocking command is repeated and cancelled under an idempotency key that the server has generated.
-        if !Feature::Calls.is_in(map.cluster_version()) || id.is_some_and(|id| id.starts_with(OWN_KEYS)) {
+        if id.is_some_and(|id| id.starts_with(OWN_KEYS)) {
             return None;
         }
 

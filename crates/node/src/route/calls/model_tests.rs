@@ -138,12 +138,7 @@ impl World {
             done.push(Evaluated { reply: reply_to(command), item: has_effect.then(|| entries.len() - 1) });
         }
         let mut items: Vec<Item<'_>> = entries.iter().map(|_| Item::default()).collect();
-        let settings = RecordSettings {
-            shard: shard(home),
-            expires_at: 0,
-            batch_bytes_max: 1 << 20,
-            error_format: kvorum_execute::codec::ErrorFormat::Typed,
-        };
+        let settings = RecordSettings { shard: shard(home), expires_at: 0, batch_bytes_max: 1 << 20 };
         let position = |at: usize| {
             (at < left).then(|| CallPosition {
                 call: &sent.call,

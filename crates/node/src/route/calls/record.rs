@@ -15,7 +15,7 @@ use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
-use kvorum_execute::codec::{DecodeError, ErrorFormat, Reader, reply, reply_bytes};
+use kvorum_execute::codec::{DecodeError, Reader, reply, reply_bytes};
 use kvorum_execute::idempotency::{CALL_KEYS, IdempotencyRecord};
 use kvorum_execute::leader::{Evaluated, Item};
 use kvorum_execute::limits::ITEM_BYTES_MAX;
@@ -52,7 +52,6 @@ pub(crate) struct RecordSettings {
     pub(crate) expires_at: u64,
     /// The size limit for the writes of one item.
     pub(crate) batch_bytes_max: u64,
-    pub(crate) error_format: ErrorFormat,
 }
 
 /// Builds the records of consecutive commands. Between two rounds it keeps the replies that no item has stored yet.
@@ -111,7 +110,7 @@ impl CallRecorder {
             let used = item.as_ref().map_or(0, |item| 3 * item.bytes as u64);
             let room = settings.batch_bytes_max.min(ITEM_BYTES_MAX).saturating_sub(used);
             let bytes_max = if is_read(command) { None } else { Some(room.max(READ_BYTES_MAX)) };
-            self.add(evaluated, settings.error_format, bytes_max);
+            self.add(evaluated, bytes_max);
 
             // A record ends with the call's last write in an item.
             let next_item =
@@ -139,7 +138,7 @@ impl CallRecorder {
     /// Appends a command's reply to the current record if it fits, and otherwise only whether the command has written.
     /// For a write, `bytes_max` is the size that the record may reach. It is `None` for a read, whose replies have
     /// their own limit.
-    fn add(&mut self, evaluated: &Evaluated, format: ErrorFormat, bytes_max: Option<u64>) {
+    fn add(&mut self, evaluated: &Evaluated, bytes_max: Option<u64>) {
         // The bare entries say only which commands have written. They are replicated if the replies stay in memory.
         let bare_entry = if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT };
         self.bare_entries.push(bare_entry);
@@ -156,7 +155,7 @@ impl CallRecorder {
         }
 
         self.entries.put_u8(REPLY);
-        reply::put(&evaluated.reply, format, &mut self.entries);
+        reply::put(&evaluated.reply, &mut self.entries);
         if bytes_max.is_none() {
             self.read_bytes += (self.entries.len() - before) as u64;
         }

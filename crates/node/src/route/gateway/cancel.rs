@@ -5,7 +5,7 @@
 //! stores a record under the request's idempotency key. Whichever of the two comes second is refused.
 
 use super::router::{RouteOptions, Router};
-use super::split::{unknown, unknown_transaction};
+use super::split::unknown;
 use crate::node::Node;
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
@@ -23,12 +23,7 @@ pub enum Cancellation {
     Cancelled,
     /// The request was executed. Repeating it under its idempotency key returns its reply.
     TooLate,
-    /// Nothing was done, because some node runs release 0.3.0. The request may have run, or may still run.
-    Unsupported,
 }
-
-/// The protocol version from which a leader records cancellations.
-const CANCELLATION_SINCE: u16 = 5;
 
 impl Node {
     /// Cancels the command or transaction that was sent under the idempotency key `id`. This stores an idempotency
@@ -41,10 +36,6 @@ impl Node {
     ) -> Boxed<'f, Result<Cancellation, ErrorReply>> {
         reach!("call/cancelled");
         Box::pin(async move {
-            if self.control().is_some_and(|control| !control.all_support(CANCELLATION_SINCE)) {
-                return Ok(Cancellation::Unsupported);
-            }
-
             // The record belongs to the shard of the first key, or else to that of the empty key.
             let first_key =
                 |request: &Request<'f>| Some((request.namespace, request.spec.keys_of(request.args).next()?));
@@ -110,7 +101,7 @@ fn equals_recorded(reply: &Reply, recorded: &Reply) -> bool {
         bare.take_messages(&mut Vec::new());
 
         let mut bytes = BytesMut::new();
-        codec::reply::put(&bare, codec::ErrorFormat::Untyped, &mut bytes);
+        codec::reply::put(&bare, &mut bytes);
         bytes
     };
     encode(reply) == encode(recorded)
@@ -119,7 +110,7 @@ fn equals_recorded(reply: &Reply, recorded: &Reply) -> bool {
 impl Router<'_> {
     /// Makes the `reply` to a retried write final, after an earlier attempt under `id` was given up: cancels that
     /// attempt, or takes its recorded reply if it was executed. If neither succeeds, `reply` becomes an `UNKNOWN`
-    /// error. It stays as it is if the cluster cannot cancel requests yet.
+    /// error.
     pub(crate) async fn confirm_command(
         &self,
         request: &Request<'_>,
@@ -133,7 +124,7 @@ impl Router<'_> {
         }
 
         let recorded = match self.node.cancel(requests, id).await {
-            Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return,
+            Ok(Cancellation::Cancelled) => return,
             Ok(Cancellation::TooLate) => {
                 // Repeating the request under its idempotency key returns the recorded reply.
                 let options = RouteOptions { id: Some((0, id)), ..options };
@@ -148,44 +139,6 @@ impl Router<'_> {
             // A script that has written may have ended with an error.
             Some(recorded) if !recorded.error().is_some_and(ErrorReply::is_from_server) => *reply = recorded,
             _ => *reply = Reply::Error(unknown(request.spec)),
-        }
-    }
-
-    /// Makes the `outcome` of a retried transaction final, after an earlier attempt under the idempotency key `id` was
-    /// given up: cancels that attempt, or returns its recorded replies if it was executed. If neither succeeds, the
-    /// result is an `UNKNOWN` error. Like [`Router::confirm_command`], it changes nothing if the cluster cannot cancel
-    /// requests yet.
-    pub(crate) async fn confirm_transaction(
-        &self,
-        session: &mut Session,
-        requests: &[Request<'_>],
-        watched: &Watched,
-        id: &[u8],
-        outcome: TransactionOutcome,
-    ) -> TransactionOutcome {
-        if matches!(&outcome, TransactionOutcome::Error(error) if error.is_unknown()) {
-            return outcome;
-        }
-
-        match self.node.cancel(requests, id).await {
-            Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return outcome,
-            Ok(Cancellation::TooLate) => session.request_id = Some(Bytes::copy_from_slice(id)),
-            Err(_) => return TransactionOutcome::Error(unknown_transaction()),
-        }
-
-        // Repeating the transaction under its idempotency key returns the recorded replies. If they match, the original
-        // ones are kept, because recorded replies lack the pub/sub messages.
-        match (outcome, self.route_transaction(session, requests, watched).await) {
-            (TransactionOutcome::Done(replies), TransactionOutcome::Done(recorded))
-                if replies
-                    .iter()
-                    .zip(&recorded)
-                    .all(|(reply, recorded)| equals_recorded(reply, recorded)) =>
-            {
-                TransactionOutcome::Done(replies)
-            }
-            (_, recorded @ TransactionOutcome::Done(_)) => recorded,
-            _ => TransactionOutcome::Error(unknown_transaction()),
         }
     }
 }

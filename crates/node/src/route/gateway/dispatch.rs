@@ -1,8 +1,8 @@
 //! The entry points through which connections execute commands on a cluster.
 
 use super::cancel::Losses;
+use super::execution_site::ExecutionSite;
 use super::router::{FirstAttempt, RouteOptions, Router};
-use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
 use crate::node::Node;
 use crate::route::reply_limit::ReplyLimit;
@@ -14,7 +14,7 @@ use kvorum_execute::counters::Unit;
 use kvorum_execute::disk::dropped;
 use kvorum_execute::limits::ReplySizeCounter;
 use kvorum_execute::namespaces::ReplicationMode;
-use kvorum_execute::{Request, RestrictedRequests, Session, TransactionOutcome, Watched};
+use kvorum_execute::{Request, RestrictedRequests, Session, Watched};
 use kvorum_model::{ErrorReply, Invariant, Keyspace, Reply, Run};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -24,6 +24,12 @@ impl Node {
     /// [`serve`](Node::serve) and related methods. The standalone methods report when that is the case.
     pub fn is_clustered(&self) -> bool {
         self.inner.cluster.get().is_some()
+    }
+
+    /// Returns whether all commands in strong namespaces are forwarded to leaders. This never changes back.
+    pub fn is_replicated(&self) -> bool {
+        let mode = self.inner.cluster.get().map(|cluster| cluster.standalone.replication_mode());
+        mode == Some(ReplicationMode::Replicated)
     }
 
     /// Executes requests wherever their keys are, and returns the replies to the leading ones. This is like
@@ -168,19 +174,7 @@ impl Node {
                 continue;
             }
 
-            // Before the cluster version allows transactions across groups, a request for several groups is atomic only
-            // if this node has their only replicas.
-            if router.spans_own(first) {
-                match Box::pin(self.serve_spanning(&router, session, first)).await {
-                    Some(reply) => replies.push(reply),
-                    None => replies.extend(
-                        self.serve_keys(&router, session, rest.get(..1).expect_or_default(), None).await,
-                    ),
-                }
-                continue;
-            }
-
-            let alike = self.leading_alike(&router, first.namespace.mode(), rest);
+            let alike = self.leading_alike(first.namespace.mode(), rest);
             if first.namespace.mode() == Mode::Available {
                 replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
                 continue;
@@ -191,16 +185,11 @@ impl Node {
 
     /// Returns the leading requests that are served together in namespaces of `mode`, and at least one. Keyspace
     /// commands end the run, so that they see the earlier writes.
-    fn leading_alike<'r, 'a>(
-        &self,
-        router: &Router<'_>,
-        mode: Mode,
-        requests: &'r [Request<'a>],
-    ) -> &'r [Request<'a>] {
+    fn leading_alike<'r, 'a>(&self, mode: Mode, requests: &'r [Request<'a>]) -> &'r [Request<'a>] {
         let is_alike = |request: &&Request<'_>| {
             request.namespace.mode() == mode
                 && !matches!(request.spec.run, Run::Keyspace(_))
-                && (mode == Mode::Available || self.has(request.namespace) && !router.spans_own(request))
+                && (mode == Mode::Available || self.has(request.namespace))
         };
 
         let count = requests.iter().take_while(is_alike).count().max(1);
@@ -266,31 +255,6 @@ impl Node {
 
         session.age_ms = age_ms.into_inner();
         replies
-    }
-
-    /// Atomically serves a request over several shards whose only replica is on this node. Returns `None` if
-    /// other nodes have replicas of them.
-    async fn serve_spanning(
-        &self,
-        router: &Router<'_>,
-        session: &mut Session,
-        request: &Request<'_>,
-    ) -> Option<Reply> {
-        let requests = std::slice::from_ref(request);
-
-        // A read must not consume the idempotency key, so set it aside for the next write.
-        let saved_id = session.request_id.take_if(|_| !request.spec.is_write());
-        let databases = self.inner.namespaces.databases();
-        let shards = shards_of(databases, requests, &Watched::new());
-        let served = router.execute_as_sole_replica(session, requests, &Watched::new(), &shards).await;
-        session.request_id = session.request_id.take().or(saved_id);
-
-        match served? {
-            TransactionOutcome::Done(replies) => replies.into_iter().next(),
-            TransactionOutcome::Error(error) => Some(Reply::Error(error)),
-            // Cannot happen: this outcome means that a watched key has changed, and no key is watched.
-            TransactionOutcome::Changed => None,
-        }
     }
 
     /// Serves requests in available namespaces on the replicas of their keys. Returns the replies to the leading ones.

@@ -20,7 +20,6 @@ use crate::runtime::{Cluster, Exchange};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::version::Feature;
 use kvorum_execute::counters::Waits;
 use kvorum_execute::leader::Command;
 use kvorum_execute::limits::FORWARD_BYTES_MAX;
@@ -114,7 +113,7 @@ impl Router<'_> {
         commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
     ) -> Bytes {
         let has_scripts = commands.clone().any(|(spec, _)| spec.runs_scripts());
-        if !has_scripts || !Feature::ScriptDigests.is_in(self.node.inner.cluster_version()) {
+        if !has_scripts {
             return forward_batch::encode(TIMEOUT_MS as u32, shard, epoch, call, commands);
         }
 

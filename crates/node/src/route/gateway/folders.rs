@@ -1,9 +1,9 @@
 //! Folder listings of a namespace, across the nodes that have its shards.
 
 use super::detached::DetachedRouting;
+use super::execution_site::ExecutionSite;
 use super::router::Router;
 use super::scan::unexpected_reply;
-use super::single_member::ExecutionSite;
 use crate::available;
 use crate::node::Node;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};

@@ -5,15 +5,10 @@ use super::router::{ANSWER_WITHIN, Router};
 use crate::route::calls::Call;
 use crate::route::wire::forward_codec::{ForwardReply, Sender, Work, decode_reply, encode_request};
 use crate::runtime::{Exchange, now};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardId, offload};
-use kvorum_model::ErrorReply;
 use kvorum_sync::{Moment, StoreId};
 use kvorum_transport::{CallError, FRAME_BYTES_MAX};
 use std::time::Duration;
-
-/// The error with which a node refuses a request type that only later releases know.
-const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 
 impl Router<'_> {
     /// Sends a request once to the node `to`, without the identity of a `Call`, by which the outcome of a write could
@@ -85,13 +80,6 @@ impl Router<'_> {
             }),
             Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
             Err(CallError::Lost(_)) => Err(RetryReason::Lost),
-            Err(CallError::Refused(why)) if why == UNKNOWN_WORK => {
-                let name = self.cluster.control.name(to);
-                let text = format!(
-                    "ERR the node {name} runs an earlier release, which does not support this request: update it"
-                );
-                Ok(ForwardReply::Refused(ErrorReply::new(text)))
-            }
             // A refusal means the command was not executed.
             Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
         }
@@ -122,8 +110,7 @@ impl Router<'_> {
         // For these requests, the leader must be confirmed after it has closed the call or fixed the moment of
         // its history. The follower's confirmation is older than that.
         let needs_round = matches!(work, Work::CloseCall(_) | Work::History(_));
-        let is_wanted = !needs_round && Feature::GroupReads.is_in(self.node.inner.cluster_version());
-        if is_wanted && let Some(confirmation) = self.cluster.confirmation(shard) {
+        if !needs_round && let Some(confirmation) = self.cluster.confirmation(shard) {
             Sender::Follows(confirmation.epoch)
         } else {
             Sender::Plain
@@ -138,9 +125,7 @@ fn may_take_long<B>(work: &Work<B>) -> bool {
         Work::Commands(_)
             | Work::Transaction { .. }
             | Work::Commit(_)
-            | Work::Count
             | Work::CountShards(_)
-            | Work::Keys(_)
             | Work::KeysOfShards(..)
             | Work::Page { .. }
             | Work::RandomKey

@@ -1,7 +1,6 @@
 //! Finds the replica groups of keys and commands, according to one version of the cluster map.
 
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_control::Map;
 use kvorum_model::{Args, CommandSpec, Run};
@@ -39,11 +38,6 @@ impl Layout {
             first.index = end;
         }
         parts
-    }
-
-    /// Returns whether the cluster version allows atomic operations across groups.
-    pub(crate) fn can_cross_groups(&self) -> bool {
-        Feature::CrossGroupTransactions.is_in(self.0.cluster_version())
     }
 }
 

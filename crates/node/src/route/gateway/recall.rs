@@ -1,7 +1,7 @@
 //! Finds an earlier execution of a request whose keys were in other replica groups at that time.
 //!
 //! A leader looks for the idempotency record of a request in the shard of its first key. That is not enough for a
-//! `DEL` that was divided among groups, as it is before cluster version 4 or with very many keys. After a split or
+//! `DEL` that was divided among groups, as it is with very many keys. After a split or
 //! merge it is divided into other commands, some of which would find no record and run again. The gateway node
 //! therefore reads the records of such a request itself, before it routes it.
 //!
@@ -16,7 +16,6 @@ use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::Mode;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::version::Feature;
 use kvorum_execute::idempotency::{OWN_KEYS, recorded_reply, with_record_namespace};
 use kvorum_execute::{Request, Written};
 use kvorum_model::{ErrorReply, Reply};
@@ -62,8 +61,8 @@ impl Router<'_> {
         Some(Reply::Error(ErrorReply::new(DIVIDED_DIFFERENTLY)))
     }
 
-    /// Fails if `id` has a record that is not that of the whole `request`. Before cluster version 4 the request was
-    /// divided into portions, whose records a batch across groups does not recognize.
+    /// Fails if `id` has a record that is not that of the whole `request`. A store may still hold the records of its
+    /// portions from before cluster version 4, which a batch across groups does not recognize.
     pub(crate) async fn check_was_not_divided(
         &self,
         request: &Request<'_>,
@@ -85,8 +84,6 @@ impl Router<'_> {
             "ERR request ids need a strong namespace"
         } else if self.own_shards {
             "ERR request ids do not cover a flush on the listener for cluster clients: nothing was flushed"
-        } else if !self.layout().can_cross_groups() {
-            "ERR request ids do not cover a flush before `kvorum cluster upgrade --finalize`: nothing was flushed"
         } else {
             let mut replies = self.run_across(&[request], Some((0, id)), written).await;
             return replies.pop().unwrap_or_else(|| Reply::Error(unknown(request.spec)));
@@ -102,10 +99,7 @@ impl Router<'_> {
     ) -> Result<Vec<Bytes>, ErrorReply> {
         let Request { namespace, spec, args } = *request;
         let Some(shards) = shards_used(namespace, spec, args) else { return Ok(Vec::new()) };
-
-        // Before that version groups never change, and nodes of release 0.2.0 refuse the request.
-        let can_change = Feature::ReplicaGroups.is_in(self.cluster.control.map().cluster_version());
-        if !can_change || namespace.mode() != Mode::Strong {
+        if namespace.mode() != Mode::Strong {
             return Ok(Vec::new());
         }
 

@@ -42,7 +42,7 @@ impl Node {
         let work = Work::LongRead(request.words.clone());
         let part = match router.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await {
             ShardResponse::Reply(answer) => RemotePage::of(answer)?,
-            // Fall back to normal execution. The leader may run an earlier release that has no paged replies.
+            // Fall back to normal execution.
             ShardResponse::Refused(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => None,
         };
 

@@ -29,7 +29,7 @@ impl Router<'_> {
         };
 
         // A script that has recently used undeclared keys of other groups is taken to need the whole namespace.
-        let shards = if next.is_some_and(needs_other_groups) && layout.can_cross_groups() {
+        let shards = if next.is_some_and(needs_other_groups) {
             ShardRange::all_of(namespace)
         } else {
             ShardRange { first: part.shard, count: part.shards }

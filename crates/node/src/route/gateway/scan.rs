@@ -7,7 +7,6 @@ use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardId, ShardRange};
 use kvorum_execute::keyspace::{
     KEY_OVERHEAD_BYTES, SCAN_COUNT_MAX, ScanPosition, VisibleKeys, too_many_keys,
@@ -63,9 +62,9 @@ impl Router<'_> {
         done.unwrap_or_else(Reply::Error)
     }
 
-    /// Returns whether a request is a flush that runs as one transaction across groups. That requires several groups,
-    /// and a cluster version that allows it. A cluster client (`own_shards`) flushes each node separately instead,
-    /// unless a namespace has a history, whose feed can only report a flush of all shards.
+    /// Returns whether a request is a flush that runs as one transaction across groups. That requires several groups.
+    /// A cluster client (`own_shards`) flushes each node separately instead, unless a namespace has a history, whose
+    /// feed can only report a flush of all shards.
     fn is_flush_across(&self, kind: Keyspace, request: &Request<'_>) -> bool {
         let namespaces = match kind {
             Keyspace::FlushDb if request.namespace.mode() == Mode::Strong => vec![request.namespace],
@@ -77,7 +76,7 @@ impl Router<'_> {
         let is_one_group = matches!(namespaces[..], [only] if layout.is_one_group(ShardRange::all_of(only)));
         let has_history =
             namespaces.iter().any(|namespace| self.node.inner.wanted_history_ms(namespace.id()) > 0);
-        (!self.own_shards || has_history) && layout.can_cross_groups() && !is_one_group
+        (!self.own_shards || has_history) && !is_one_group
     }
 
     /// Sends a request to each shard of a namespace, and returns the results in shard order. For a Redis Cluster client
@@ -151,11 +150,8 @@ impl Router<'_> {
     /// Executes `DBSIZE`: adds up the numbers of keys in the namespace's replica groups.
     async fn count(&self, namespace: NamespaceId) -> Outcome {
         let mut sum = 0;
-        // Use `Work::Count` for a group with one shard, because earlier releases do not know
-        // `Work::CountShards`.
-        let work = |shards| if shards == 1 { Work::Count } else { Work::CountShards(shards) };
-
-        for (group, response) in self.ask_each_group(&[namespace], RetrySafety::Read, work).await {
+        for (group, response) in self.ask_each_group(&[namespace], RetrySafety::Read, Work::CountShards).await
+        {
             match self.read(group.first, response)? {
                 ForwardReply::Count(count) => sum += count,
                 answer => return Err(unexpected_reply(&answer)),
@@ -176,11 +172,7 @@ impl Router<'_> {
         // Query the groups sequentially, so that an oversized list fails before all of it has arrived.
         let mut left = VecDeque::from(self.wanted_groups(ShardRange::all_of(namespace)));
         while let Some(group) = left.pop_front() {
-            // Earlier releases know only the request for a single shard.
-            let work = match group.count {
-                1 => Work::Keys(pattern.clone()),
-                shards => Work::KeysOfShards(shards, pattern.clone()),
-            };
+            let work = Work::KeysOfShards(group.count, pattern.clone());
             let response = self.ask(group, namespace, RetrySafety::Read, &work, None).await;
             if matches!(response, ShardResponse::SeveralGroups { .. }) {
                 // The group has been split meanwhile, so each of its parts is asked.
@@ -257,9 +249,8 @@ impl Router<'_> {
         let mut maybe_cleared = 0;
         let mut unconfirmed = Vec::new();
         let mut refused = None;
-        // Earlier releases know only the request for a single shard.
-        let work = |shards| if shards == 1 { Work::Clear } else { Work::ClearShards(shards) };
-        for (group, response) in self.ask_each_group(namespaces, RetrySafety::Write, work).await {
+        for (group, response) in self.ask_each_group(namespaces, RetrySafety::Write, Work::ClearShards).await
+        {
             match response {
                 ShardResponse::Reply(ForwardReply::CommandOutcome { all, last })
                     if matches!(all.as_slice(), [CommandOutcome::Reply(Reply::Ok)]) =>
@@ -301,7 +292,6 @@ impl Router<'_> {
         let mut position = self.resolve_cursor(request, options.cursor).await?;
         let count = options.count.min(SCAN_COUNT_MAX);
         let mut keys: Vec<Reply> = Vec::new();
-        let reads_groups = Feature::GroupReads.is_in(self.node.inner.cluster_version());
 
         for _ in 0..SCAN_REQUESTS_MAX {
             if position.shard >= namespace.shards() || keys.len() as u64 >= count {
@@ -309,8 +299,8 @@ impl Router<'_> {
             }
 
             let first = ShardId::of(namespace, position.shard);
-            // A request covers the rest of a replica group, or only one shard in an older cluster version.
-            let end = if reads_groups { self.layout().group(first).end() } else { first.index + 1 };
+            // A request covers the rest of a replica group.
+            let end = self.layout().group(first).end();
             let shards = ShardRange { first, count: end - first.index };
             if !self.is_wanted(first) {
                 // A Redis Cluster client scans only the shards that this node leads.

@@ -1,10 +1,10 @@
 //! Runs a search in all replica groups of a namespace, and collects their results.
 
 use super::detached::DetachedRouting;
+use super::execution_site::ExecutionSite;
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::scan::unexpected_reply;
-use super::single_member::ExecutionSite;
 use crate::node::Node;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use bytes::Bytes;

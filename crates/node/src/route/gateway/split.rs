@@ -379,11 +379,10 @@ pub(crate) fn without_key(request: &Request<'_>) -> Reply {
     }
 }
 
-/// Returns the error for an atomic operation across replica groups before the cluster version allows that.
-pub(crate) fn cross_group() -> ErrorReply {
-    ErrorReply::new(
-        "CROSSSLOT Keys in request are in different replica groups, and the cluster's upgrade is not finished: run `kvorum cluster upgrade --finalize`",
-    )
+/// Returns the error for an atomic command whose keys are in several replica groups. The router runs such a command
+/// under locks, and never passes it to the leaders.
+fn cross_group() -> ErrorReply {
+    ErrorReply::new("TRYAGAIN the keys are in different replica groups: nothing was executed")
 }
 
 pub(crate) fn unknown_transaction() -> ErrorReply {

@@ -98,8 +98,8 @@ fn atomic_commands_over_several_shards_are_refused() {
     let parts = split_commands(&commands);
     assert_eq!(parts.parts.len(), 1, "the others go on");
     let replies = merge(parts, |_| CommandOutcome::Reply(Reply::Nil));
-    assert!(matches!(&replies[0], Reply::Error(error) if error.first_word() == "CROSSSLOT"));
-    assert!(matches!(&replies[1], Reply::Error(error) if error.first_word() == "CROSSSLOT"));
+    assert!(matches!(&replies[0], Reply::Error(error) if error.first_word() == "TRYAGAIN"));
+    assert!(matches!(&replies[1], Reply::Error(error) if error.first_word() == "TRYAGAIN"));
     assert_eq!(replies[2], Reply::Nil);
 }
 

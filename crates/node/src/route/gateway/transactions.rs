@@ -1,12 +1,11 @@
 //! Routes transactions and `WATCH` to the replica group that has their keys.
 
-use super::cancel::Losses;
 use super::detached::DetachedRouting;
+use super::execution_site::ExecutionSite;
 use super::layout::{Layout, shards_used, without_keys};
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
-use super::single_member::{ExecutionSite, shards_of};
-use super::split::{cross_group, unknown_transaction, without_key};
+use super::split::{unknown_transaction, without_key};
 use crate::node::Node;
 use crate::route::driver::{drive, drive_to_commit};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
@@ -15,7 +14,6 @@ use crate::runtime::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
 use kvorum_execute::watched::{decode_versions, decode_watches, encode_watches};
 use kvorum_execute::{Request, RestrictedRequests, Session, TransactionMode, TransactionOutcome, Watched};
@@ -82,7 +80,7 @@ impl Node {
         let is_possible = session.request_id.is_none()
             && session.transaction_mode == TransactionMode::Multi
             && namespace.mode() == Mode::Strong
-            && self.forwards_in_calls()
+            && self.is_replicated()
             && requests.iter().all(|request| request.namespace == namespace)
             && requests.iter().any(|request| request.spec.is_write())
             && can_be_block(requests.iter().map(Request::command));
@@ -90,8 +88,7 @@ impl Node {
     }
 
     /// Executes a transaction on a node of a cluster: in standalone mode while that applies, and otherwise through the
-    /// leaders of its groups. If an attempt under an idempotency key of the server was given up, makes sure that it
-    /// cannot run later.
+    /// leaders of its groups.
     async fn serve_transaction_clustered(
         &self,
         cluster: &Arc<Cluster>,
@@ -116,18 +113,7 @@ impl Node {
             }
         }
 
-        // `losses.end` returns the id only if the server has generated it and a reply was lost meanwhile.
-        let id = session.request_id.clone();
-        let losses = Losses::begin(&lost);
-        let outcome = router.route_transaction(session, requests, watched).await;
-
-        let has_writes = requests.iter().any(|request| request.spec.is_write());
-        match losses.end(id.as_deref()) {
-            Some(id) if has_writes => {
-                Box::pin(router.confirm_transaction(session, requests, watched, id, outcome)).await
-            }
-            _ => outcome,
-        }
+        router.route_transaction(session, requests, watched).await
     }
 
     /// Adds `keys` to `watched` with their current state.
@@ -181,9 +167,8 @@ impl Router<'_> {
         while let Some(first) = left.first() {
             let group = self.layout().group(shard_of(namespace, first));
             let in_group = left.iter().filter(|key| group.contains(shard_of(namespace, key)));
-            // Before cluster version 4, a leader may run a release whose reply cannot be divided among several keys.
-            let keys_max = if self.layout().can_cross_groups() { WATCHED_AT_ONCE_MAX } else { 1 };
-            let keys: Vec<Bytes> = in_group.take(keys_max).map(|key| Bytes::copy_from_slice(key)).collect();
+            let keys: Vec<Bytes> =
+                in_group.take(WATCHED_AT_ONCE_MAX).map(|key| Bytes::copy_from_slice(key)).collect();
 
             let work = Work::Versions(keys.clone());
             let numbers = match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
@@ -196,11 +181,7 @@ impl Router<'_> {
                 }
             };
 
-            // A watch can take several numbers. With a single key, all numbers belong to it.
-            let pairs = match &keys[..] {
-                [key] => numbers.iter().map(|number| (key.clone(), *number)).collect(),
-                _ => decode_versions(keys.clone(), &numbers).ok_or_else(|| self.refusal(group.first))?,
-            };
+            let pairs = decode_versions(keys.clone(), &numbers).ok_or_else(|| self.refusal(group.first))?;
             for (key, watch) in decode_watches(&pairs) {
                 watched.add(namespace, key, watch);
             }
@@ -212,7 +193,7 @@ impl Router<'_> {
     }
 
     /// Executes a transaction in replicated namespaces.
-    pub(crate) async fn route_transaction(
+    async fn route_transaction(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],
@@ -239,19 +220,9 @@ impl Router<'_> {
         watched: &Watched,
     ) -> TransactionOutcome {
         // A mode other than plain `MULTI` is sent as an extra command before those of the transaction.
-        let mut mode = transaction_mode::encode(session.transaction_mode);
-        if mode.is_some() && !transaction_mode::is_understood(&self.layout().0) {
-            // The leader may run an earlier release, so this node evaluates the transaction if it can.
-            if session.transaction_mode == TransactionMode::AllOrNothing && self.layout().can_cross_groups() {
-                return self.transact_in_several(session, requests, watched).await;
-            }
-            mode = None;
-        }
-
+        let mode = transaction_mode::encode(session.transaction_mode);
         let id = session.request_id.take();
-        // A long word that is repeated, such as the text of a script, is sent only once if the leader understands that.
-        let may_omit = Feature::ScriptDigests.is_in(self.node.inner.cluster_version());
-        let commands = repeated_words::encode(requests.iter().map(|request| request.args), may_omit);
+        let commands = repeated_words::encode(requests.iter().map(|request| request.args));
         let work = Work::Transaction {
             watched: encode_watches(&watched.keys),
             commands: mode.into_iter().chain(commands).collect(),
@@ -291,8 +262,7 @@ impl Router<'_> {
     }
 
     /// Executes a transaction that no single leader can execute: with this node as its coordinator across groups.
-    /// Before the cluster version allows that, it succeeds only if this node has the only replicas. Consumes the
-    /// session's idempotency key.
+    /// Consumes the session's idempotency key.
     fn transact_in_several<'f>(
         &'f self,
         session: &'f mut Session,
@@ -300,18 +270,9 @@ impl Router<'_> {
         watched: &'f Watched,
     ) -> Boxed<'f, TransactionOutcome> {
         Box::pin(async move {
-            if self.layout().can_cross_groups() {
-                let id = session.request_id.take();
-                let mode = session.transaction_mode;
-                return self
-                    .transact_across(requests, watched, id.as_deref(), mode, &mut session.written)
-                    .await;
-            }
-
-            let shards = shards_of(self.node.inner.namespaces.databases(), requests, watched);
-            let served = self.execute_as_sole_replica(session, requests, watched, &shards).await;
-            session.request_id = None;
-            served.unwrap_or_else(|| TransactionOutcome::Error(cross_group()))
+            let id = session.request_id.take();
+            let mode = session.transaction_mode;
+            self.transact_across(requests, watched, id.as_deref(), mode, &mut session.written).await
         })
     }
 }
@@ -348,7 +309,7 @@ fn place(layout: &Layout, requests: &[Request<'_>], watched: &Watched) -> Result
         watched.keys.iter().map(|(namespace, key, _)| (*namespace, Some(shard_of(*namespace, key).into())));
 
     // Without any declared key, the idempotency record belongs to the shard of such scripts.
-    let needs_own_shard = layout.can_cross_groups() && of_requests.clone().next().is_none();
+    let needs_own_shard = of_requests.clone().next().is_none();
     let of_scripts = requests
         .iter()
         .filter(is_keyless)
@@ -382,7 +343,7 @@ fn outcome_of(reply: Reply, commands: usize) -> TransactionOutcome {
 }
 
 /// Unpacks the leader's reply to a transaction into a reply per command. Pub/sub messages that belong to the whole
-/// reply, as release 0.3.0 sends them, are attached to the last one.
+/// reply are attached to the last one.
 ///
 /// # Errors
 /// Fails with the error of the whole transaction.

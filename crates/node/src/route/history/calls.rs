@@ -2,13 +2,12 @@
 
 use crate::node::Node;
 use crate::route::gateway::detached::DetachedRouting;
+use crate::route::gateway::execution_site::ExecutionSite;
 use crate::route::gateway::layout::Layout;
 use crate::route::gateway::retry::RetrySafety;
 use crate::route::gateway::router::ShardResponse;
-use crate::route::gateway::single_member::ExecutionSite;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardRange, has_test_mutation};
 use kvorum_execute::history::{
     Extent, HistoryReply, HistoryRequest, HistoryWork, answer_standalone, no_history,
@@ -46,7 +45,7 @@ impl Node {
         if has_test_mutation!("history-by-old-map") && known.settings().history_ms == 0 {
             return Err(no_history(&name));
         }
-        Feature::History.check(self.inner.cluster_version()).map_err(|error| error.error_reply())
+        Ok(())
     }
 
     /// Divides `shards` into the parts that one request can cover.
@@ -166,10 +165,6 @@ impl Node {
     /// Starts or discards the history of a namespace whose setting has just changed. The periodic upkeep would do the
     /// same, but could miss the next write.
     pub(crate) async fn apply_history_setting(&self, namespace: NamespaceId) -> Result<(), Error> {
-        if !Feature::History.is_in(self.inner.cluster_version()) {
-            return Ok(());
-        }
-
         let work = if self.inner.wanted_history_ms(namespace.id()) > 0 {
             HistoryWork::Start
         } else {

@@ -9,7 +9,6 @@ use crate::route::wire::hindrance::Hindrance;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::{Boxed, first};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, ShardRange};
 use kvorum_execute::Request;
 use kvorum_execute::history::{HistoryReply, HistoryRequest, HistoryWork, PastMoment};
@@ -58,6 +57,19 @@ fn is_caught_up(from: HistoryPoint, present: Position) -> bool {
     from == HistoryPoint::Position(present)
 }
 
+/// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and not
+/// too many, because the request carries their common prefix anyway.
+pub(super) fn feed_query(options: ChangeOptions, prefixes: &[Bytes]) -> FeedQuery {
+    let fields = options.fields;
+    let prefixes = if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
+    FeedQuery {
+        count: options.count as u64,
+        bytes_max: PAGE_BYTES as u64,
+        values_of: fields.values.then_some(ValueType::String),
+        wanted: Wanted { prefixes, cause: fields.cause, edits: fields.elements, patches: false },
+    }
+}
+
 impl Node {
     /// Returns the next changes after `from`. There may be none even though the page ends before the present. A read
     /// from the oldest point is tried again a few times if that point leaves the history meanwhile.
@@ -89,7 +101,7 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let FeedRequest { namespace, prefixes, options, .. } = request;
         let (after, present) = self.feed_range(namespace, from).await?;
-        let mut query = self.feed_query(options, prefixes)?;
+        let mut query = feed_query(options, prefixes);
         if is_caught_up(from, present) {
             return Ok(ChangePage::caught_up(after));
         }
@@ -127,35 +139,6 @@ impl Node {
         }
 
         self.fill_in_long_values(namespace, request.cut(collected, after, present), options, memory).await
-    }
-
-    /// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and
-    /// not too many, because the request carries their common prefix anyway. Fails if `options` need a newer cluster
-    /// version.
-    pub(super) fn feed_query(
-        &self,
-        options: ChangeOptions,
-        prefixes: &[Bytes],
-    ) -> Result<FeedQuery, ErrorReply> {
-        let fields = options.fields;
-        let details_support = Feature::FeedDetails.check(self.inner.cluster_version());
-        if fields.cause || fields.elements {
-            details_support.clone().map_err(|error| error.error_reply())?;
-        }
-
-        let prefixes =
-            if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
-        Ok(FeedQuery {
-            count: options.count as u64,
-            bytes_max: PAGE_BYTES as u64,
-            values_of: fields.values.then_some(ValueType::String),
-            wanted: details_support.is_ok().then_some(Wanted {
-                prefixes,
-                cause: fields.cause,
-                edits: fields.elements,
-                patches: false,
-            }),
-        })
     }
 
     /// Returns the position of `from` in the namespace's change feed, and the position at which the feed ends now.
@@ -231,7 +214,7 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let shards = shard_of(namespace, key).into();
         let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
-        let query = self.feed_query(options, &[])?;
+        let query = feed_query(options, &[]);
         let empty = ChangePage::caught_up(Position::end_of(extent.clock));
         // Nothing precedes the value that the key had when the history began.
         if before.is_some_and(Position::is_initial_value) {

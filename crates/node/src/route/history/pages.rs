@@ -7,7 +7,7 @@ use kvorum_history::{Change, FeedPage, Position};
 /// The size at which a page ends, and the size up to which it grows in order to hold a whole transaction.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 const TRANSACTION_BYTES_MAX: usize = 8 << 20;
-/// The assumed length of a string that a leader of release 0.3.0 has left out.
+/// The assumed length of a JSON document that a leader of release 0.5.0 has left out.
 const UNKNOWN_VALUE_BYTES: usize = 16 << 20;
 
 /// What a client wants to know about each change.

@@ -22,7 +22,7 @@ pub struct HistoryActivity {
 }
 
 fn query_for_patches(bytes_max: u32) -> FeedQuery {
-    let wanted = Some(Wanted { patches: true, ..Wanted::default() });
+    let wanted = Wanted { patches: true, ..Wanted::default() };
     FeedQuery { count: u64::MAX, bytes_max: bytes_max.into(), values_of: None, wanted }
 }
 

@@ -1,7 +1,6 @@
 //! Translates the times and cursors of clients into positions.
 
 use crate::node::Node;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId};
 use kvorum_execute::history::{Extent, gone};
 use kvorum_execute::namespaces::ReplicationMode;
@@ -47,20 +46,18 @@ fn foreign_cursor() -> ErrorReply {
 impl Node {
     /// Returns a function that encodes positions of a namespace as cursors.
     pub fn cursors_of(&self, namespace: NamespaceId) -> impl Fn(Position) -> String + Send + Sync + use<> {
-        // Until the upgrade is finalized, the cursors must stay valid under the previous release.
-        let is_former =
-            self.inner.cluster.get().is_none() && !Feature::FeedDetails.is_in(self.inner.cluster_version());
-        let origin = if is_former { self.former_origin(namespace) } else { self.origin(namespace) as u32 };
+        let origin = self.origin(namespace) as u32;
         move |position| position.to_cursor(origin)
     }
 
-    /// Release 0.3.0 derives the cursors of a node without a cluster from the id of its store.
+    /// Before cluster version 5, a node without a cluster derived its cursors from the id of its store. Consumers may
+    /// have stored these.
     fn former_origin(&self, namespace: NamespaceId) -> u32 {
         xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32
     }
 
     /// Decodes a cursor of a namespace. A cursor carries its origin, a hash of the cluster and the namespace, and one
-    /// from elsewhere is refused. The origin that release 0.3.0 uses on a node without a cluster is accepted too.
+    /// from elsewhere is refused. The former origin is accepted too.
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
         let former_origin = self.former_origin(namespace);
         let position = Position::from_cursor(cursor, self.origin(namespace) as u32);

@@ -70,7 +70,6 @@ impl LeaderExecutor<'_> {
             shard: self.shard,
             expires_at: replica.time_ms(inner.time.now()).saturating_add(left_ms + OWN_MS),
             batch_bytes_max: inner.limits.batch_bytes_max,
-            error_format: inner.error_format(),
         };
 
         let is_read = |index: usize| commands.get(index).is_some_and(|(spec, _)| !spec.is_write());

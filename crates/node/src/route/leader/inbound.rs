@@ -51,7 +51,7 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         let Some(BatchReplies { all: mut answers, .. }) = batcher::execute(node, from, batch).await else {
             // The node is shutting down, so the outcome is unknown.
             let lost = forward_batch::decode(body).map_err(describe_decode_error)?.lost();
-            return Ok(forward_batch::encode_replies(&lost, node.inner.error_format()));
+            return Ok(forward_batch::encode_replies(&lost));
         };
 
         distribute_messages(node, from, &mut answers);
@@ -60,7 +60,7 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
             let writes = forward_batch::decode(body).map_err(describe_decode_error)?.writes();
             fit_into_message(&mut answers, &writes);
         }
-        return Ok(forward_batch::encode_replies(&answers, node.inner.error_format()));
+        return Ok(forward_batch::encode_replies(&answers));
     }
 
     // A request for one group may be large, so it is allowed to move to a thread for heavy work.
@@ -87,14 +87,14 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
     let mut answer = execute_request(&node, from, &request, commands.as_ref()).await;
     distribute_messages(&node, from, std::slice::from_mut(&mut answer));
 
-    let mut encoded = answer.encode(node.inner.error_format());
+    let mut encoded = answer.encode();
     if encoded.len() > FRAME_BYTES_MAX
         && let Some(commands) = &commands
         && let ForwardReply::CommandOutcome { all, .. } = &mut answer
     {
         // The reply of a script is limited only by memory. A refusal would claim that nothing was executed.
         replace_long_replies(all, commands);
-        encoded = answer.encode(node.inner.error_format());
+        encoded = answer.encode();
     }
 
     if encoded.len() > FRAME_BYTES_MAX {
@@ -104,7 +104,7 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
             encoded.len()
         );
         let refusal = ForwardReply::Refused(Error::TooLarge(text).error_reply());
-        return Ok(refusal.encode(node.inner.error_format()));
+        return Ok(refusal.encode());
     }
     Ok(encoded)
 }
@@ -137,8 +137,7 @@ fn replace_long_replies(outcomes: &mut [CommandOutcome], commands: &[Vec<&[u8]>]
 }
 
 /// Handles the pub/sub messages that are attached to the replies for the gateway node `from`. They stay attached, so
-/// that it publishes them itself, in its client's order. If it runs an earlier release, they are removed and published
-/// here instead. Invalidations of client-side caches are sent from here in both cases.
+/// that it publishes them itself, in its client's order. Only invalidations of client-side caches are sent from here.
 fn distribute_messages(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
     let outcomes = answers.iter_mut().flat_map(|answer| match answer {
         ForwardReply::CommandOutcome { all, .. } => all.as_mut_slice(),
@@ -152,21 +151,13 @@ fn distribute_messages(node: &Node, from: StoreId, answers: &mut [ForwardReply])
     });
     let publishing = replies.filter(|reply| reply.is_publishing());
 
-    let is_understood = node.pubsub().is_understood_by(from);
     for reply in publishing {
         let mut messages = Vec::new();
         reply.take_messages(&mut messages);
         // Clients that cached keys read from this node get their invalidations from here, even if the gateway
         // node fails.
         messages = messages.into_iter().map(|message| node.send_invalidation(from, message)).collect();
-
-        if is_understood {
-            *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
-        } else {
-            for message in messages {
-                node.publish(message);
-            }
-        }
+        *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
     }
 }
 
@@ -264,9 +255,6 @@ mod tests {
         let again =
             ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again, CommandOutcome::Again] };
         assert_eq!(answers, [outcome(30), again, outcome(10), ForwardReply::NotHere(None)]);
-        assert!(
-            forward_batch::encode_replies(&answers, kvorum_execute::codec::ErrorFormat::Typed).len()
-                <= FRAME_BYTES_MAX
-        );
+        assert!(forward_batch::encode_replies(&answers).len() <= FRAME_BYTES_MAX);
     }
 }

@@ -9,7 +9,6 @@ use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardRange};
 use kvorum_commit::Contact;
 use kvorum_execute::keyspace::{Cursors, ScanPosition};
@@ -37,7 +36,7 @@ impl LeaderExecutor<'_> {
 
         match found {
             Err(error) => ForwardReply::Refused(error),
-            // The gateway node may read the cursor differently for a moment, while an upgrade is finalized.
+            // The gateway node may read the cursor differently for a moment, while a copy replaces the namespace.
             Ok((cursor, _)) if cursor.shard() != self.shard.index => {
                 ForwardReply::Page { next: None, keys: Vec::new() }
             }
@@ -68,7 +67,6 @@ impl LeaderExecutor<'_> {
     fn needs_time(&self, snapshot: &ShardSnapshot, scan: &ShardScan) -> bool {
         matches!(scan, ShardScan::Count | ShardScan::Keys(_) | ShardScan::ResolveCursor(_))
             && !is_long_timeout(self.until.micros_since(now()))
-            && Feature::GroupReads.is_in(self.node.inner.cluster_version())
             && snapshot.keys_estimate() > QUICK_KEYS_MAX
     }
 

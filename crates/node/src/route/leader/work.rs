@@ -50,7 +50,6 @@ pub(crate) async fn execute(
         Work::Commit(request) => Box::pin(leader.take_part(request)).await,
         Work::History(request) => Box::pin(leader.history(request)).await,
         Work::CloseCall(call) => Box::pin(leader.close_call(*call)).await,
-        Work::Clear => leader.clear(leader.shard.into()).await,
         Work::ClearShards(count) => leader.clear(shard_range(*count)).await,
         Work::CountShards(count) => leader.scan_shards(shard_range(*count), ShardScan::Count).await,
         Work::KeysOfShards(count, pattern) => {
@@ -68,19 +67,16 @@ pub(crate) async fn execute(
             };
             leader.scan_shards(shard_range(*shards), page).await
         }
-        Work::Keys(pattern) => leader.scan(ShardScan::Keys(pattern.clone())).await,
         Work::Folders(query) => leader.scan(ShardScan::Folders(query.clone())).await,
         Work::Search(count, request) => Box::pin(leader.search(shard_range(*count), request)).await,
         Work::LongRead(words) => leader.begin_long(words).await,
         Work::NextPage(id) => next_page(leader.node, *id).await,
-        Work::Count => leader.scan(ShardScan::Count).await,
         Work::RandomKey => {
             let seed = leader.node.inner.cursors.lock().draw();
             leader.scan(ShardScan::RandomKey { seed }).await
         }
         Work::Held { op, wanted } => leader.held(OpId::from_version(*op), *wanted).await,
         Work::ResolveCursor(number) => leader.resolve_cursor(*number).await,
-        Work::Scan(_) => ForwardReply::Refused(ErrorReply::new("ERR invalid cursor")),
     }
 }
 

@@ -1,7 +1,6 @@
 //! The messages between the coordinator of a batch and the leaders of its groups. See [`kvorum_commit::Step`].
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
 use kvorum_execute::across::{Query, QueryResult, StoredEntry};
@@ -98,7 +97,7 @@ pub(crate) struct GroupWrites {
 }
 fields!(struct GroupWrites { shards, time_ms, space });
 
-/// How the writes of a batch use the space of a group. Before cluster version 6, only the first two variants are sent.
+/// How the writes of a batch use the space of a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum SpaceClaim {
     /// The writes are not charged to the namespace's `max-size`, and what they do is not stated.
@@ -122,13 +121,11 @@ impl SpaceClaim {
 
     /// Returns the claim for writes with this use of space. `is_charged` says that the coordinator has already counted
     /// them towards the namespace's `max-size`; otherwise the leader must, if they add data.
-    pub(crate) fn new(space_use: SpaceUse, is_charged: bool, cluster_version: u16) -> SpaceClaim {
+    pub(crate) fn new(space_use: SpaceUse, is_charged: bool) -> SpaceClaim {
         if space_use == SpaceUse::Adds && !is_charged {
             SpaceClaim::LeaderMustCharge
-        } else if Feature::SpaceUses.is_in(cluster_version) {
-            SpaceClaim::Stated(space_use)
         } else {
-            SpaceClaim::Unstated
+            SpaceClaim::Stated(space_use)
         }
     }
 

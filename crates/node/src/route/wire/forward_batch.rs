@@ -1,9 +1,8 @@
-//! Several lists of commands in one body on the `Forward` channel: those of several connections for one group or,
-//! from earlier releases, those of one connection for several groups.
+//! Several lists of commands in one body on the `Forward` channel: those of several connections for one group.
 //!
 //! ```text
-//! batch   := version 2, 4 or 7 (1) · timeout in ms (4) · parts to the end
-//! part    := namespace (2) · shard index (2) · from version 4: epoch (4) · in version 7: call (flag, 28)
+//! batch   := version 4 or 7 (1) · timeout in ms (4) · parts to the end
+//! part    := namespace (2) · shard index (2) · epoch (4) · in version 7: call (flag, 28)
 //!            · commands, as in a request
 //! replies := one reply per part, in order, to the end
 //! ```
@@ -17,18 +16,15 @@ use crate::route::calls::Call;
 use crate::route::calls::local::LocalRecords;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_execute::codec::{DecodeError, ErrorFormat, Field, Reader, put_bytes, put_count};
+use kvorum_execute::codec::{DecodeError, Field, Reader, put_bytes, put_count};
 use kvorum_execute::leader::Command;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded, script_command_by_text};
 use kvorum_sync::Epoch;
 use smallvec::SmallVec;
 use std::ops::Range;
 
-/// The format version of a forwarded batch that includes no leader epochs. Release 0.3.0 sends it to a node
-/// that its map lacks. Version 1 is used for single-shard requests, version 3 for subscription lists.
-const WITHOUT_EPOCHS: u8 = 2;
-
-/// The format version of a forwarded batch that includes the leader epoch for each replica group.
+/// The format version of a forwarded batch that includes the leader epoch for each replica group. Version 1 is used for
+/// single requests, and version 3 for subscription lists.
 const WITH_EPOCHS: u8 = 4;
 
 /// The format version of a forwarded batch whose parts can also be calls.
@@ -36,7 +32,7 @@ const WITH_CALLS: u8 = 7;
 
 /// Returns whether a body is a batch of commands for several groups.
 pub(crate) fn is_batch(body: &[u8]) -> bool {
-    matches!(body.first(), Some(&(WITHOUT_EPOCHS | WITH_EPOCHS | WITH_CALLS)))
+    matches!(body.first(), Some(&(WITH_EPOCHS | WITH_CALLS)))
 }
 
 /// The command names and arguments of a forwarded batch. Here and in [`ForwardBatch`], one short command
@@ -217,11 +213,10 @@ fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &m
 /// the end index in `words` of each command. Each part has the commands for one group.
 pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
     let mut from = Reader::new(body.clone());
-    let (has_epochs, has_calls) = match from.byte()? {
-        WITHOUT_EPOCHS => (false, false),
-        WITH_EPOCHS => (true, false),
-        WITH_CALLS => (true, true),
-        _ => return Err(DecodeError("version 2, 4 or 7 of forwarded commands")),
+    let has_calls = match from.byte()? {
+        WITH_EPOCHS => false,
+        WITH_CALLS => true,
+        _ => return Err(DecodeError("version 4 or 7 of forwarded commands")),
     };
     let timeout_ms = from.word()?;
 
@@ -230,7 +225,7 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
     let mut words = SmallVec::new();
     while !from.is_done() {
         let shard = ShardId { namespace: from.short()?, index: from.short()? };
-        let epoch = if has_epochs { Field::get(&mut from)? } else { Epoch::ZERO };
+        let epoch = Field::get(&mut from)?;
         let call = if has_calls { Field::get(&mut from)? } else { None };
 
         // The argument of `count` is the least size of one counted item in bytes.
@@ -358,12 +353,12 @@ pub(crate) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>
 }
 
 /// Encodes the replies to a batch.
-pub(crate) fn encode_replies(answers: &[ForwardReply], format: ErrorFormat) -> Bytes {
+pub(crate) fn encode_replies(answers: &[ForwardReply]) -> Bytes {
     // A buffer that has to grow is copied, so a long reply would be in memory once more.
     let bytes_of = |answer: &ForwardReply| answer.outcomes_bytes().max(COMMAND_BYTES);
     let mut to = BytesMut::with_capacity(answers.iter().map(bytes_of).sum());
     for answer in answers {
-        answer.put_with(format, &mut to);
+        answer.put(&mut to);
     }
     to.freeze()
 }
@@ -459,15 +454,15 @@ mod tests {
             ForwardReply::CommandOutcome { last: 7, all: Vec::new() },
             ForwardReply::Count(3),
         ];
-        let body = encode_replies(&answers, ErrorFormat::Typed);
+        let body = encode_replies(&answers);
         assert_eq!(decode_replies(body.clone(), 3).as_deref(), Ok(&answers[..]));
         assert!(decode_replies(body.clone(), 2).is_err() && decode_replies(body, 4).is_err());
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_without_panic(mut bytes in proptest::collection::vec(0..9_u8, 0..120), version in 0..3_usize) {
-            bytes.insert(0, [WITHOUT_EPOCHS, WITH_EPOCHS, WITH_CALLS][version]);
+        fn any_bytes_are_read_without_panic(mut bytes in proptest::collection::vec(0..9_u8, 0..120), version in 0..2_usize) {
+            bytes.insert(0, [WITH_EPOCHS, WITH_CALLS][version]);
             if let Ok(asks) = decode(bytes.clone().into()) {
                 _ = shown(&asks);
             }
@@ -481,7 +476,7 @@ mod tests {
     fn the_buffer_for_a_long_reply_does_not_grow() {
         let values = vec![kvorum_model::Reply::bulk([0; 1000]); 30];
         let reply = ForwardReply::one(0, CommandOutcome::Reply(kvorum_model::Reply::Array(values)));
-        for encoded in [reply.encode(ErrorFormat::Typed), encode_replies(&[reply], ErrorFormat::Typed)] {
+        for encoded in [reply.encode(), encode_replies(&[reply])] {
             let buffer = encoded.try_into_mut().unwrap();
             assert_eq!(buffer.capacity(), buffer.len());
         }

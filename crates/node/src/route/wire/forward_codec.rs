@@ -16,8 +16,7 @@ use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::codec::{
-    self, DecodeError, ErrorFormat, Field, Reader, Result, fields, put_bytes, put_count, put_maybe,
-    reply_bytes,
+    DecodeError, Field, Reader, Result, fields, put_bytes, put_count, put_maybe, reply_bytes,
 };
 use kvorum_execute::history::{HistoryReply, HistoryRequest};
 use kvorum_execute::keyspace::FolderQuery;
@@ -69,36 +68,26 @@ pub(crate) enum Work<B> {
     Transaction { watched: Vec<(B, u64)>, commands: Vec<Vec<B>> },
     /// Return the current versions of these keys, for `WATCH`.
     Versions(Vec<B>),
-    /// Empty the shard.
-    Clear,
     /// List the keys after `after` in order, examining at most `looked_at_max`. The scan covers this many `shards` of
     /// one replica group, beginning with the addressed one.
     Page { shards: u16, after: Option<B>, looked_at_max: u32, pattern: Option<B>, type_name: Option<B> },
-    /// All keys that match a pattern.
-    Keys(B),
-    /// List the shard's keys as a hierarchy of folders. Nodes of earlier releases refuse this request.
+    /// List the shard's keys as a hierarchy of folders.
     Folders(FolderQuery),
-    /// Start a paged reply to this command, which reads one large collection. Nodes of earlier releases
-    /// refuse it.
+    /// Start a paged reply to this command, which reads one large collection.
     LongRead(Vec<B>),
     /// The next page of a reply that this node has begun.
     NextPage(u64),
-    /// Count the keys of the shard.
-    Count,
     /// Return a random key of the shard.
     RandomKey,
     /// Wait until the `wanted` replicas have the log entry `op` durably.
     Held { op: u64, wanted: Holders },
-    /// A `SCAN` call with a cursor that the earliest build kept in memory. Only that build sends it, and this
-    /// one always refuses it as an invalid cursor.
-    Scan(Vec<B>),
     /// Resolve a cursor to the key after which the scan continues.
     ResolveCursor(u64),
-    /// Like `Clear`, for this many shards of one replica group, beginning with the addressed one.
+    /// Empty this many shards of one replica group, beginning with the addressed one.
     ClearShards(u16),
-    /// Like `Count`, for this many shards of one replica group, beginning with the addressed one.
+    /// Count the keys of this many shards of one replica group, beginning with the addressed one.
     CountShards(u16),
-    /// Like `Keys`, for this many shards of one replica group, beginning with the addressed one.
+    /// List the keys that match a pattern in this many shards of one replica group, beginning with the addressed one.
     KeysOfShards(u16, B),
     /// Return the idempotency records of this request id in this many shards of one replica group, beginning
     /// with the addressed one. The reply is a `Page` that has the records in place of keys.
@@ -123,10 +112,9 @@ pub(crate) enum CommandOutcome {
     /// The command may have been executed, or may yet be.
     Unknown,
     /// The command was certainly not executed, because it is a long command or must wait for one. Retry with
-    /// the timeout for long commands. Sent only at cluster version 4 and later.
+    /// the timeout for long commands.
     NeedsTime,
-    /// The command was certainly not executed, because it uses an undeclared key of another group. Sent only at
-    /// cluster version 4 and later.
+    /// The command was certainly not executed, because it uses an undeclared key of another group.
     OtherGroups,
 }
 
@@ -179,7 +167,6 @@ const CLEAR: u8 = 4;
 const PAGE: u8 = 5;
 const KEYS: u8 = 6;
 const COUNT: u8 = 7;
-const SCAN: u8 = 8;
 const HELD: u8 = 9;
 const RANDOM_KEY: u8 = 10;
 const RESOLVE_CURSOR: u8 = 11;
@@ -246,7 +233,6 @@ impl<B: AsRef<[u8]>> Work<B> {
                 to.put_u8(VERSIONS);
                 put_words(keys, to);
             }
-            Work::Clear => to.put_u8(CLEAR),
             Work::Page { shards, after, looked_at_max, pattern, type_name } => {
                 // A page of one shard has its own kind, without the number of shards.
                 if *shards == 1 {
@@ -259,10 +245,6 @@ impl<B: AsRef<[u8]>> Work<B> {
                 put_optional(pattern.as_ref(), to);
                 put_optional(type_name.as_ref(), to);
             }
-            Work::Keys(pattern) => {
-                to.put_u8(KEYS);
-                put_bytes(pattern.as_ref(), to);
-            }
             Work::Folders(query) => {
                 to.put_u8(FOLDERS);
                 put_folder_query(query, to);
@@ -272,7 +254,6 @@ impl<B: AsRef<[u8]>> Work<B> {
                 put_words(words, to);
             }
             Work::NextPage(id) => put_field(NEXT_PAGE, id, to),
-            Work::Count => to.put_u8(COUNT),
             Work::ClearShards(shards) => put_field(CLEAR_SHARDS, shards, to),
             Work::CountShards(shards) => put_field(COUNT_SHARDS, shards, to),
             Work::KeysOfShards(shards, pattern) => {
@@ -291,10 +272,6 @@ impl<B: AsRef<[u8]>> Work<B> {
                 request.put(to);
             }
             Work::RandomKey => to.put_u8(RANDOM_KEY),
-            Work::Scan(words) => {
-                to.put_u8(SCAN);
-                put_words(words, to);
-            }
             Work::ResolveCursor(cursor) => put_field(RESOLVE_CURSOR, cursor, to),
             Work::Held { op, wanted } => put_field(HELD, &(*op, *wanted), to),
         }
@@ -392,7 +369,6 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
             Work::Transaction { watched: Field::get(from)?, commands: get_commands(from, Reader::bytes)? }
         }
         VERSIONS => Work::Versions(Field::get(from)?),
-        CLEAR => Work::Clear,
         kind @ (PAGE | PAGE_OF_SHARDS) => Work::Page {
             shards: if kind == PAGE {
                 1
@@ -404,7 +380,6 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
             pattern: from.maybe(Reader::bytes)?,
             type_name: from.maybe(Reader::bytes)?,
         },
-        KEYS => Work::Keys(from.bytes()?),
         FOLDERS => Work::Folders(FolderQuery {
             prefix: from.bytes()?,
             delimiter: from.bytes()?,
@@ -413,7 +388,6 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         }),
         LONG_READ => Work::LongRead(Field::get(from)?),
         NEXT_PAGE => Work::NextPage(from.number()?),
-        COUNT => Work::Count,
         CLEAR_SHARDS => Work::ClearShards(from.short()?),
         COUNT_SHARDS => Work::CountShards(from.short()?),
         KEYS_OF_SHARDS => Work::KeysOfShards(from.short()?, from.bytes()?),
@@ -423,9 +397,12 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         CLOSE_CALL => Work::CloseCall(Field::get(from)?),
         SEARCH => Work::Search(from.short()?, Field::get(from)?),
         RANDOM_KEY => Work::RandomKey,
-        SCAN => Work::Scan(Field::get(from)?),
         RESOLVE_CURSOR => Work::ResolveCursor(from.number()?),
         HELD => Work::Held { op: from.number()?, wanted: Field::get(from)? },
+        // Release 0.5.0 sends these for a group of one shard.
+        CLEAR => Work::ClearShards(1),
+        COUNT => Work::CountShards(1),
+        KEYS => Work::KeysOfShards(1, from.bytes()?),
         _ => return Err(DecodeError("a kind of work")),
     })
 }
@@ -475,28 +452,10 @@ impl ForwardReply {
         ForwardReply::CommandOutcome { last, all: vec![outcome] }
     }
 
-    pub(crate) fn encode(&self, format: ErrorFormat) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut to = BytesMut::with_capacity(self.outcomes_bytes());
-        self.put_with(format, &mut to);
+        self.put(&mut to);
         to.freeze()
-    }
-
-    /// Like [`Field::put`] and with its numbers for the variants, but writes errors in `format`.
-    pub(super) fn put_with(&self, format: ErrorFormat, to: &mut BytesMut) {
-        match self {
-            ForwardReply::CommandOutcome { last, all } => put_outcomes(1, *last, all, format, to),
-            ForwardReply::Recorded { last, all } => put_outcomes(12, *last, all, format, to),
-            ForwardReply::Refused(error) => {
-                to.put_u8(7);
-                codec::error::put(error, format, to);
-            }
-            // Nodes that need untyped errors do not know `Retry`, so each command gets the outcome `Again` instead.
-            ForwardReply::Retry { commands, .. } if format == ErrorFormat::Untyped => {
-                let all = vec![CommandOutcome::Again; *commands as usize];
-                ForwardReply::CommandOutcome { last: 0, all }.put(to);
-            }
-            _ => self.put(to),
-        }
     }
 
     /// Returns the encoded size of a reply that consists of command outcomes, and 0 for other replies.
@@ -507,22 +466,6 @@ impl ForwardReply {
             _ => 1,
         };
         size_of::<u8>() + size_of::<u64>() + size_of::<u32>() + all.iter().map(bytes_of).sum::<usize>()
-    }
-}
-
-/// Encodes a reply of this `kind` with the outcomes of commands, writing their errors in `format`. `last` is the highest
-/// op id written.
-fn put_outcomes(kind: u8, last: u64, all: &[CommandOutcome], format: ErrorFormat, to: &mut BytesMut) {
-    put_field(kind, &last, to);
-    put_count(all.len(), to);
-    for outcome in all {
-        if let CommandOutcome::Reply(reply) = outcome {
-            // This is the number of the variant `CommandOutcome::Reply`.
-            to.put_u8(0);
-            codec::reply::put(reply, format, to);
-        } else {
-            outcome.put(to);
-        }
     }
 }
 

@@ -4,7 +4,7 @@ use kvorum_commit::{BatchId, Scope};
 use kvorum_execute::across::StoredEntry;
 use kvorum_execute::commit_records::{ElementWrite, KeyChange, ShardChanges};
 use kvorum_execute::history::HistoryWork;
-use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
+use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp, Wanted};
 use kvorum_model::{ErrorReply, ValueType};
 use kvorum_sync::OpId;
 use proptest::prelude::*;
@@ -28,20 +28,17 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
         (proptest::collection::vec((bytes(), any::<u64>()), 0..4), commands())
             .prop_map(|(watched, commands)| Work::Transaction { watched, commands }),
         words().prop_map(Work::Versions),
-        Just(Work::Clear),
         call().prop_map(Work::CloseCall),
         (1..4_u16, maybe(), any::<u32>(), maybe(), maybe()).prop_map(
             |(shards, after, looked_at_max, pattern, type_name)| {
                 Work::Page { shards, after, looked_at_max, pattern, type_name }
             }
         ),
-        bytes().prop_map(Work::Keys),
         (bytes(), bytes(), bytes(), any::<u32>()).prop_map(|(prefix, delimiter, from, entries_max)| {
             Work::Folders(FolderQuery { prefix, delimiter, from, entries_max })
         }),
         words().prop_map(Work::LongRead),
         any::<u64>().prop_map(Work::NextPage),
-        Just(Work::Count),
         any::<u16>().prop_map(Work::ClearShards),
         any::<u16>().prop_map(Work::CountShards),
         (any::<u16>(), bytes()).prop_map(|(shards, pattern)| Work::KeysOfShards(shards, pattern)),
@@ -50,7 +47,6 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
             .prop_map(|(number, key, value)| prepare(number, key, value)),
         (any::<u64>(), bytes()).prop_map(|(stamp, prefix)| feed_request(Stamp(stamp), prefix)),
         Just(Work::RandomKey),
-        words().prop_map(Work::Scan),
         any::<u64>().prop_map(Work::ResolveCursor),
         (any::<u64>(), holders()).prop_map(|(op, wanted)| Work::Held { op, wanted }),
     ]
@@ -87,7 +83,7 @@ fn granted(version: u64, value: Option<Bytes>) -> ForwardReply {
 fn feed_request(stamp: Stamp, prefix: Bytes) -> Work<Bytes> {
     let (shards, query) = (
         ShardId { namespace: 7, index: 3 }.into(),
-        FeedQuery { count: 9, bytes_max: 99, values_of: Some(ValueType::String), wanted: None },
+        FeedQuery { count: 9, bytes_max: 99, values_of: Some(ValueType::String), wanted: Wanted::default() },
     );
     let work = HistoryWork::Feed { after: Position::end_of(stamp.previous()), prefix, query };
     Work::History(Box::new(HistoryRequest { shards, stamp, work }))
@@ -189,9 +185,9 @@ fn sample_requests() -> Vec<(&'static str, Work<Bytes>)> {
             Work::Transaction { watched: vec![(word("key"), u64::MAX), (word(""), 0)], commands: commands() },
         ),
         ("versions", Work::Versions(vec![word("a"), word("b")])),
-        ("clear", Work::Clear),
+        ("clear", Work::ClearShards(2)),
         ("page", page),
-        ("keys", Work::Keys(word("*"))),
+        ("keys", Work::KeysOfShards(2, word("*"))),
         (
             "folders",
             Work::Folders(FolderQuery {
@@ -201,9 +197,8 @@ fn sample_requests() -> Vec<(&'static str, Work<Bytes>)> {
                 entries_max: 100,
             }),
         ),
-        ("count", Work::Count),
+        ("count", Work::CountShards(2)),
         ("random_key", Work::RandomKey),
-        ("scan", Work::Scan(vec![word("SCAN"), word("7"), word("COUNT"), word("10")])),
         ("behind", Work::ResolveCursor(7 << 43)),
         ("held", Work::Held { op: 7 << 40, wanted: Holders { leader: true, others: 2 } }),
     ]
@@ -239,9 +234,8 @@ pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
             encode(&ForwardRequest { shard, timeout_ms: 1000, request_id, sender: Sender::Plain, work });
         ("forward_ask", name.to_owned(), bytes.to_vec())
     };
-    let answer = |(name, answer): (&str, ForwardReply)| {
-        ("forward_answer", name.to_owned(), answer.encode(ErrorFormat::Untyped).to_vec())
-    };
+    let answer =
+        |(name, answer): (&str, ForwardReply)| ("forward_answer", name.to_owned(), answer.encode().to_vec());
     sample_requests().into_iter().map(ask).chain(sample_replies().into_iter().map(answer)).collect()
 }
 
@@ -280,7 +274,7 @@ proptest! {
 
     #[test]
     fn replies_round_trip_and_truncated_ones_are_rejected(answer in answer()) {
-        let encoded = answer.encode(ErrorFormat::Typed);
+        let encoded = answer.encode();
         prop_assert_eq!(decode_reply(encoded.clone()), Ok(answer));
         for cut in 0..encoded.len() {
             prop_assert!(decode_reply(encoded.slice(..cut)).is_err(), "cut at {}", cut);
@@ -289,9 +283,9 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_are_decoded_without_a_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        // Any input that decodes must encode to the same bytes.
+        // Any input that decodes must survive another round trip.
         if let Ok(ask) = decode_request(bytes.clone().into()) {
-            prop_assert_eq!(&encode(&ask)[..], &bytes[..]);
+            prop_assert_eq!(decode_request(encode(&ask)), Ok(ask));
         }
         _ = decode_reply(bytes.into());
     }
@@ -304,8 +298,7 @@ fn counts_are_checked_before_memory_is_allocated() {
         decode_request(Bytes::copy_from_slice(&huge)),
         Err(DecodeError("a count that fits into the rest"))
     );
-    let mut nested =
-        ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil)).encode(ErrorFormat::Untyped).to_vec();
+    let mut nested = ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil)).encode().to_vec();
     nested.pop();
     nested.extend([8, 1, 0, 0, 0].repeat(10_000));
     nested.push(1);
@@ -313,8 +306,13 @@ fn counts_are_checked_before_memory_is_allocated() {
 }
 
 #[test]
-fn the_reason_for_a_retry_is_not_sent_before_cluster_version_6() {
-    let retry = ForwardReply::Retry { hindrance: Hindrance::Damaged, commands: 2 };
-    let again = ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again; 2] };
-    assert_eq!(decode_reply(retry.encode(ErrorFormat::Untyped)), Ok(again));
+fn the_requests_of_release_0_5_for_a_single_shard_are_understood() {
+    let head = [1, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    for (body, work) in [
+        (&[4][..], Work::ClearShards(1)),
+        (&[7], Work::CountShards(1)),
+        (&[6, 1, 0, 0, 0, b'*'], Work::KeysOfShards(1, "*".into())),
+    ] {
+        assert_eq!(decode_request([&head, body].concat().into()).unwrap().work, work);
+    }
 }

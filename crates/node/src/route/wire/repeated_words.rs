@@ -39,10 +39,9 @@ impl<Place: Clone> Originals<Place> {
     }
 }
 
-/// Copies the words of commands. With `may_omit`, a long word in the same memory as an earlier one is left empty, and
-/// an additional last command lists the places of these repeats and their originals. That requires a leader that
-/// understands the list.
-pub(crate) fn encode<'w>(commands: impl Iterator<Item = Args<'w>>, may_omit: bool) -> Vec<Vec<Bytes>> {
+/// Copies the words of commands. A long word in the same memory as an earlier one is left empty, and an additional
+/// last command lists the places of these repeats and their originals.
+pub(crate) fn encode<'w>(commands: impl Iterator<Item = Args<'w>>) -> Vec<Vec<Bytes>> {
     let mut originals = Originals::new();
     let mut repeats = Vec::new();
     let mut encoded = Vec::new();
@@ -52,11 +51,11 @@ pub(crate) fn encode<'w>(commands: impl Iterator<Item = Args<'w>>, may_omit: boo
         for (index, word) in (0_u32..).zip(args.words()) {
             let place = [command, index];
             match originals.find_or_add(word, place) {
-                Some(original) if may_omit => {
+                Some(original) => {
                     repeats.extend(place.into_iter().chain(original).flat_map(u32::to_le_bytes));
                     words.push(Bytes::new());
                 }
-                _ => words.push(Bytes::copy_from_slice(word)),
+                None => words.push(Bytes::copy_from_slice(word)),
             }
         }
         encoded.push(words);
@@ -103,11 +102,9 @@ mod tests {
             &[b"ECHO", &text],
         ];
 
-        for (may_omit, long_words) in [(true, 2), (false, 4)] {
-            let encoded = encode(commands.into_iter().map(Args::new), may_omit);
-            assert_eq!(encoded.iter().flatten().filter(|word| word.len() >= 999).count(), long_words);
-            assert_eq!(decode(&encoded).unwrap(), commands);
-        }
+        let encoded = encode(commands.into_iter().map(Args::new));
+        assert_eq!(encoded.iter().flatten().filter(|word| word.len() >= 999).count(), 2);
+        assert_eq!(decode(&encoded).unwrap(), commands);
     }
 
     #[test]

@@ -1,21 +1,12 @@
 //! The mode of a forwarded transaction, which travels as a first command that no client can queue.
 
 use bytes::Bytes;
-use kvorum_control::{Map, NodeState};
 use kvorum_execute::TransactionMode;
-
-/// The protocol version from which a leader understands that command.
-const MODES_SINCE: u16 = 5;
 
 const COMMANDS: [(TransactionMode, [&[u8]; 2]); 2] = [
     (TransactionMode::AllOrNothing, [b"MULTI", b"ALLORNOTHING"]),
     (TransactionMode::Cancel, [b"MULTI", b"CANCEL"]),
 ];
-
-/// Returns whether every node that may become a leader understands modes.
-pub(crate) fn is_understood(map: &Map) -> bool {
-    map.nodes.values().all(|row| row.state == NodeState::Left || row.info.protocol_version() >= MODES_SINCE)
-}
 
 /// Returns the command that precedes those of a transaction, if its mode needs one.
 pub(crate) fn encode(mode: TransactionMode) -> Option<Vec<Bytes>> {

@@ -347,11 +347,8 @@ fn an_empty_replica_serves_no_reads_until_it_is_rebuilt() {
 #[test]
 fn verification_compares_the_replicas_of_both_modes() {
     run(async {
-        // The entry that is removed below must stay above the GC watermarks. At this version, a history holds all back.
-        let world = World::empty(|settings| settings.initial_version = 5).found(3);
+        let world = World::new(3);
         world.wait_for_leaders().await;
-        let history = kvorum_catalog::settings::NamespaceChange::HistoryMs(3_600_000);
-        world.node(1).namespaces().set("0", vec![history]).await.unwrap();
         for number in 0..60_u32 {
             let key = format!("k{number}");
             world.put(key.as_bytes(), b"strong").await;
@@ -367,10 +364,23 @@ fn verification_compares_the_replicas_of_both_modes() {
         // Remove an entry directly from one replica's store, bypassing replication.
         let index = node.inner.shard(shard_of(NamespaceId::ZERO, b"k7")).unwrap();
         let (tree, key) = (index.tree.get().unwrap().clone(), user_key(b"k7"));
-        let found = tree.get(&key, &View::newest()).unwrap().unwrap();
-        let mut batch = Batch::new();
-        batch.retract(&tree, &key, found.version);
-        node.inner.store.write(&batch, Durability::Synced).unwrap().wait().unwrap();
+        // That is refused once the GC watermarks have passed the entry, so a new one is written for each attempt.
+        for attempt in 0_u32.. {
+            let value = attempt.to_string();
+            world.put(b"k7", value.as_bytes()).await;
+            world.wait_until_applied(b"k7", value.as_bytes()).await;
+
+            let found = tree.get(&key, &View::newest()).unwrap().unwrap();
+            let mut batch = Batch::new();
+            batch.retract(&tree, &key, found.version);
+            match node.inner.store.write(&batch, Durability::Synced) {
+                Err(kvorum_engine::Error::BelowFloor { .. }) => {}
+                written => {
+                    written.unwrap().wait().unwrap();
+                    break;
+                }
+            }
+        }
         let verified = within("all shards are compared", node, world.node(0).verify_cluster()).await.unwrap();
         let differing: Vec<_> = verified.shards.iter().filter(|shard| shard.equal == Some(false)).collect();
         assert_eq!(differing.len(), 1, "{differing:#?}");

@@ -81,8 +81,8 @@ fn key_count() -> usize {
 
 /// Starts five nodes with data that is replicated three times, so that no node has all of it.
 async fn five_nodes_with_data() -> World {
-    let world = World::with_spread_shards(5);
-    world.wait_for_leaders().await;
+    let world = World::new(5);
+    world.spread_shards().await;
     available::wait_until_connected(&world, 5).await;
     for number in 0..key_count() {
         let line = format!("SET key:{number} {number}");
@@ -224,7 +224,7 @@ fn a_backup_is_refused_if_only_a_dead_node_has_an_available_namespace() {
 #[test]
 fn a_backup_names_an_available_namespace_whose_first_writes_may_be_on_dead_nodes() {
     run(async {
-        let mut world = World::with_spread_shards(5);
+        let mut world = World::new(5);
         world.wait_for_leaders().await;
         available::wait_until_connected(&world, 5).await;
 

@@ -19,13 +19,12 @@ pub(crate) async fn answer(shared: &Shared) -> Response<Body> {
 /// Returns this node's part of the diagnostics: its status, its view of the cluster, its settings, its metrics and all
 /// the log lines that it retains.
 pub(crate) fn own(shared: &Shared) -> Value {
-    let with_former_names = false;
     json!({
         "node": shared.node.name(),
         "status": status::own(shared),
         "cluster": shared.node.cluster_status(),
         "settings": shared.settings().description,
-        "metrics": metrics::text(shared, Format::wanted(""), with_former_names),
+        "metrics": metrics::text(shared, Format::wanted("")),
         "log": log::own(shared, usize::MAX),
     })
 }

@@ -8,14 +8,13 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode, Uri};
 
-/// `GET /metrics`, in a format that the scraper accepts. `former=no` omits the deprecated metric names.
+/// `GET /metrics`, in a format that the scraper accepts.
 pub(crate) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
     let accept: Vec<&str> =
         head.headers.get_all(ACCEPT).iter().filter_map(|kinds| kinds.to_str().ok()).collect();
     let format = Format::wanted(&accept.join(","));
-    let with_former = !head.uri.query().unwrap_or_default().split('&').any(|pair| pair == "former=no");
 
-    let mut response = Response::new(Body::full(metrics::text(shared, format, with_former)));
+    let mut response = Response::new(Body::full(metrics::text(shared, format)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(format.content_type()));
     response
 }

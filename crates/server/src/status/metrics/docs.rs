@@ -4,7 +4,6 @@
 use super::alert_tests;
 use super::alerts::{self, ALERTS};
 use super::dashboard;
-use super::former::FORMER;
 use super::table::{Kind, Metric};
 use super::{GROUPS, all};
 use std::collections::BTreeSet;
@@ -39,7 +38,7 @@ so divide the sum by the number of replicas, or use the maximum if every node st
 deleted as it expires, as with expiry events, is usually counted only by its leader.
 ";
 
-/// Generates `docs/reference/metrics.md`: tables of the metrics, the alerts and the deprecated metric names.
+/// Generates `docs/reference/metrics.md`: tables of the metrics and the alerts.
 fn page() -> String {
     let mut page = HEAD.to_owned();
     for (title, metrics) in GROUPS {
@@ -59,15 +58,6 @@ fn page() -> String {
     page += "\n## Alerts\n\n| alert | severity | when | remedy |\n| --- | --- | --- | --- |\n";
     for alert in ALERTS {
         page += &format!("| `{}` | {} | {} | {} |\n", alert.name, alert.severity, alert.when, alert.remedy);
-    }
-    page += "\n## Former names\n\nThese deprecated names are also exported until version 1.0. `GET /metrics?former=no` omits them. The first three and the two for CPU time have the suffix `_total`.\n\n| former name | replacement |\n| --- | --- |\n";
-    for (former, replacement) in FORMER {
-        let now = match *replacement {
-            "" => "none: an internal metric for developers of the storage engine".to_owned(),
-            now if now.starts_with("process_") => format!("`{now}`"),
-            now => format!("`kvorum_{now}`"),
-        };
-        page += &format!("| `kvorum_{former}` | {now} |\n");
     }
     page
 }
@@ -96,7 +86,7 @@ fn generated_files_are_up_to_date() {
 #[test]
 fn metric_names_are_unique() {
     let mut names = BTreeSet::new();
-    for name in all().map(Metric::family).chain(FORMER.iter().map(|(former, _)| format!("kvorum_{former}"))) {
+    for name in all().map(Metric::family) {
         assert!(names.insert(name.clone()), "{name} comes twice");
     }
     for metric in all() {

@@ -11,7 +11,7 @@ mod cluster;
 mod dashboard;
 #[cfg(test)]
 mod docs;
-mod former;
+mod engine;
 mod groups;
 mod process;
 mod storage;
@@ -29,6 +29,7 @@ const GROUPS: &[(&str, &[Metric])] = &[
     ("Clients and commands", clients::METRICS),
     ("Namespaces", clients::OF_NAMESPACES),
     ("Storage", storage::METRICS),
+    ("Internals of the storage engine", engine::METRICS),
     ("Node and cluster", cluster::METRICS),
     ("Planner and transactions across groups", groups::METRICS),
     ("Available namespaces", cluster::OF_AVAILABLE),
@@ -39,18 +40,14 @@ fn all() -> impl Iterator<Item = &'static Metric> {
     GROUPS.iter().flat_map(|(_, metrics)| *metrics)
 }
 
-/// Renders all metrics. With `with_former`, the deprecated names are included.
-pub(crate) fn text(shared: &Shared, format: Format, with_former: bool) -> String {
+/// Renders all metrics.
+pub(crate) fn text(shared: &Shared, format: Format) -> String {
     let sources = Sources::of(shared);
     let mut text = Text::new(format);
     for metric in all() {
         let mut samples = Samples::default();
         (metric.read)(&sources, &mut samples);
         text.family(metric, &samples);
-    }
-
-    if with_former {
-        former::write(&sources, &mut text);
     }
     text.finish()
 }

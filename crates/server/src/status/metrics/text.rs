@@ -61,7 +61,7 @@ impl Text {
 
     /// Writes the `# HELP` and `# TYPE` lines. Write errors are ignored here and below, because writing to a
     /// `String` cannot fail.
-    pub(super) fn head(&mut self, name: &str, kind: Kind, help: &str) {
+    fn head(&mut self, name: &str, kind: Kind, help: &str) {
         let kind_word = match kind {
             Kind::Counter => "counter",
             Kind::Gauge => "gauge",
@@ -75,7 +75,7 @@ impl Text {
     }
 
     /// Writes one sample of the metric `name`: a single line for a number, or several for a histogram.
-    pub(super) fn sample(&mut self, name: &str, kind: Kind, labels: &[(&str, &str)], value: &Value) {
+    fn sample(&mut self, name: &str, kind: Kind, labels: &[(&str, &str)], value: &Value) {
         let suffix = if kind == Kind::Counter { "_total" } else { "" };
         match value {
             Value::Whole(number) => self.line(name, suffix, labels, number),

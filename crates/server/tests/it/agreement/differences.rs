@@ -12,17 +12,10 @@ pub(super) fn is_accepted(path: Path, case: &Case) -> bool {
     let keeps_siblings = false;
     let is_available = case.with_args(|args| spec.check_available(args, keeps_siblings)).is_ok()
         && case.fixtures.iter().all(|fixture| fixture.group.is_none_or(|group| group == Group::String));
-    let mut groups = case.fixtures.iter().filter_map(|fixture| fixture.group).chain([spec.group]);
-    let has_documents = groups.any(|group| matches!(group, Group::Json | Group::Bloom));
 
     let refusals = [
-        // These types need a later cluster version.
-        path.place == Place::SoleReplica && has_documents,
         path.way.is_for_reads() && spec.is_write(),
         path.way == Way::Strings && !has_fast_path(spec),
-        path.place == Place::SoleReplica
-            && spec.name.starts_with("sort")
-            && case.call.concat().contains(&b'*'),
         path.way == Way::ManyKeys && !is_divisible(spec),
         path.way.is_script() && spec.flags.has(Flags::NOSCRIPT),
         // The version of a write across groups is known only after its commit.

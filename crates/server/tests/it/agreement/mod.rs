@@ -28,12 +28,6 @@ use ways::Way;
 
 /// Returns the paths of one round. Ten rounds combine each way with all settings, with and without retries.
 fn paths(place: Place, round: usize) -> Vec<Path> {
-    if place == Place::SoleReplica {
-        // Only transactions and commands on several keys have a path of their own there.
-        return [Way::Plain, Way::WideMulti]
-            .map(|way| Path { place, way, settings: EVENTS, retries: true })
-            .into();
-    }
     let rotating = Way::ROTATING.into_iter().zip(round + place as usize..).map(|(way, turn)| Path {
         place,
         way,
@@ -108,8 +102,7 @@ fn check(place: Place) {
     let mut comparison = Comparison::start(place);
     let mut disagreements = Vec::new();
     let all = (0..rounds.unwrap_or(1)).flat_map(|round| paths(place, round)).enumerate();
-    let step =
-        if rounds.is_some() || matches!(place, Place::Standalone | Place::SoleReplica) { 1 } else { 3 };
+    let step = if rounds.is_some() || place == Place::Standalone { 1 } else { 3 };
     for (number, path) in sampled(step, all) {
         let commands = cases::commands_on_keys().zip(number + place as usize..).filter(|(spec, turn)| {
             let is_aimed_at = path.settings == AVAILABLE && spec.group == Group::String
@@ -133,11 +126,6 @@ fn every_setting_of_a_namespace_is_varied() {
             "{setting}"
         );
     }
-}
-
-#[test]
-fn as_the_sole_replica_at_cluster_version_3() {
-    check(Place::SoleReplica);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use kvorum_testkit::sampled;
 const PLAIN: &str = SETTINGS[0];
 
 /// Each execution path, with a place, a way and settings that lead to it.
-const SEARCHES: [(ExecutionPath, Place, Way, &str); 16] = [
+const SEARCHES: [(ExecutionPath, Place, Way, &str); 15] = [
     (ExecutionPath::DirectRead, Place::Standalone, Way::Strings, PLAIN),
     (ExecutionPath::DirectWrite, Place::Standalone, Way::Strings, PLAIN),
     (ExecutionPath::Standalone, Place::Standalone, Way::Plain, PLAIN),
@@ -26,7 +26,6 @@ const SEARCHES: [(ExecutionPath, Place, Way, &str); 16] = [
     (ExecutionPath::Available, Place::Leader, Way::Pipelined, AVAILABLE),
     (ExecutionPath::FollowerRead, Place::Follower, Way::FollowerRead, EVENTS),
     (ExecutionPath::AcrossGroups, Place::Groups, Way::WideMulti, PLAIN),
-    (ExecutionPath::SoleReplica, Place::SoleReplica, Way::WideMulti, EVENTS),
 ];
 
 #[test]

@@ -18,8 +18,6 @@ pub(super) enum Place {
     Follower,
     /// Any node, and a namespace with four replica groups.
     Groups,
-    /// The last node of a cluster at version 3, where each shard is a group and no transaction can lock several.
-    SoleReplica,
 }
 
 /// Publishes all events. This switches the fast paths off.
@@ -76,19 +74,6 @@ impl Nodes {
                 settings.short_elements_max = 1 << 20;
             }
             Nodes::One(Box::new(start_on(Node::open(settings).unwrap(), folder, |_| {})))
-        } else if place == Place::SoleReplica {
-            let cluster = Cluster::with_settings(|settings| {
-                configure(settings);
-                settings.initial_version = 3;
-            });
-            for index in [2, 1] {
-                let reply = cluster.connect(0).call(&format!("NODE REMOVE n{index}"));
-                assert!(!reply.starts_with('-'), "{reply}");
-                wait_until(&cluster.server(0).node, |status| {
-                    status.nodes.iter().filter(|node| node.state != "left").count() == index
-                });
-            }
-            Nodes::Three(cluster)
         } else {
             Nodes::Three(Cluster::with_settings(configure))
         };
@@ -109,7 +94,7 @@ impl Nodes {
     pub(super) fn create(&self, namespace: &str, path: Path) -> &TestServer {
         let count = if path.place == Place::Groups { 4 } else { 1 };
         let mut line = format!("NAMESPACE CREATE {namespace} {}", path.settings);
-        let has_groups = path.settings != AVAILABLE && path.place != Place::SoleReplica;
+        let has_groups = path.settings != AVAILABLE;
         line.extend(has_groups.then(|| format!(" shards 4 groups {count}")));
         // A namespace has no groups until its first use.
         self.first().connect().script(&[

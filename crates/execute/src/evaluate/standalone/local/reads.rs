@@ -37,14 +37,7 @@ impl Site for LocalSite<'_> {
             Read::Own(_) => self.is_dependent.set(true),
             Read::Expired(expires_at) => {
                 // The sequence of a write that has persisted a time at which the key had expired, if there is one.
-                let persisted_at = match &self.replicated {
-                    Some(replicated) => {
-                        let (time_ms, sequence) = replicated.recorded_time;
-                        (expires_at <= time_ms).then_some(sequence)
-                    }
-                    None => self.local.time.recorded_at_sequence(expires_at),
-                };
-                match persisted_at {
+                match self.local.time.recorded_at_sequence(expires_at) {
                     Some(sequence) => self.dependencies.on(sequence),
                     None => self.dependencies.on_time.set(true),
                 }
@@ -62,10 +55,9 @@ impl Site for LocalSite<'_> {
         writer.map_or(0, |writer| writer.next(rewritten_at))
     }
 
-    fn without_tombstones(&self, namespace: NamespaceId, key: &[u8]) -> u64 {
-        let writer = self.latches.get(self.known.shard_of(namespace, key));
-        let replica = writer.and_then(|writer| writer.replica.as_deref());
-        replica.map_or(0, |replica| replica.without_tombstones().version())
+    /// Only a replica installs trees from the files of another node.
+    fn without_tombstones(&self, _namespace: NamespaceId, _key: &[u8]) -> u64 {
+        0
     }
 
     fn label(&self) -> Label {
@@ -77,11 +69,6 @@ impl Site for LocalSite<'_> {
             Some(key) => self.latches.get(shard_of(namespace, key)).is_some(),
             None => ShardId::all_of(namespace).all(|shard| self.latches.get(shard).is_some()),
         }
-    }
-
-    fn can_hold_all(&self) -> bool {
-        // A replicated node cannot latch all shards, because it may have no replica of some of them.
-        self.replicated.is_none()
     }
 
     fn pending_reads_in(&self, shard: ShardId) -> Option<&PendingReads> {
