@@ -302,8 +302,8 @@ impl LocalSite<'_> {
         }
     }
 
-    /// Like [`LocalSite::clear_trees`], outside a transaction. The clear gets an op id of its own, which is ordered after
-    /// all earlier writes and before all later ones.
+    /// Like [`LocalSite::clear_trees`], outside a transaction. The clear gets an op id of its own, which is ordered
+    /// after all earlier writes and before all later ones.
     fn clear_between_writes(&mut self, namespace: NamespaceId) {
         self.close_op_ids(namespace);
         self.clear_trees(namespace);

@@ -12,9 +12,8 @@ use kvorum_catalog::tasks::{Boxed, first};
 use kvorum_catalog::{Error, NamespaceId, ShardRange};
 use kvorum_execute::Request;
 use kvorum_execute::history::{HistoryReply, HistoryRequest, HistoryWork, PastMoment};
-use kvorum_history::Wanted;
 use kvorum_history::{Change, FeedPage, FeedQuery, Position, Stamp};
-use kvorum_model::{Args, Code, ErrorReply, Reply, ValueType, resolve};
+use kvorum_model::{Args, Code, ErrorReply, Reply, resolve};
 
 /// The least share of a page that each group may fill, in bytes.
 const GROUP_BYTES_MIN: usize = 16 << 10;
@@ -31,8 +30,6 @@ const FILTERED_COUNT_MAX: usize = 10_000;
 /// second.
 const STALLED_READS_MAX: u32 = 10;
 
-/// The most prefixes that a query carries. Beyond that, the groups only know what they have in common.
-const PREFIXES_MAX: usize = 256;
 /// The size of a change without optional fields that is reserved for it.
 const PLAIN_CHANGE_BYTES: usize = 256;
 
@@ -55,19 +52,6 @@ fn expected_bytes(options: ChangeOptions) -> usize {
 /// Returns whether the groups need not be asked. They have closed the stamp of a cursor when it was issued.
 fn is_caught_up(from: HistoryPoint, present: Position) -> bool {
     from == HistoryPoint::Position(present)
-}
-
-/// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and not
-/// too many, because the request carries their common prefix anyway.
-pub(super) fn feed_query(options: ChangeOptions, prefixes: &[Bytes]) -> FeedQuery {
-    let fields = options.fields;
-    let prefixes = if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
-    FeedQuery {
-        count: options.count as u64,
-        bytes_max: PAGE_BYTES as u64,
-        values_of: fields.values.then_some(ValueType::String),
-        wanted: Wanted { prefixes, cause: fields.cause, edits: fields.elements, patches: false },
-    }
 }
 
 impl Node {
@@ -101,7 +85,7 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let FeedRequest { namespace, prefixes, options, .. } = request;
         let (after, present) = self.feed_range(namespace, from).await?;
-        let mut query = feed_query(options, prefixes);
+        let mut query = options.query(prefixes);
         if is_caught_up(from, present) {
             return Ok(ChangePage::caught_up(after));
         }
@@ -214,7 +198,7 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let shards = shard_of(namespace, key).into();
         let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
-        let query = feed_query(options, &[]);
+        let query = options.query(&[]);
         let empty = ChangePage::caught_up(Position::end_of(extent.clock));
         // Nothing precedes the value that the key had when the history began.
         if before.is_some_and(Position::is_initial_value) {

@@ -2,13 +2,16 @@
 
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_history::{Change, FeedPage, Position};
+use kvorum_history::{Change, FeedPage, FeedQuery, Position, Wanted};
+use kvorum_model::ValueType;
 
 /// The size at which a page ends, and the size up to which it grows in order to hold a whole transaction.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
 const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 /// The assumed length of a JSON document that a leader of release 0.5.0 has left out.
 const UNKNOWN_VALUE_BYTES: usize = 16 << 20;
+/// The most prefixes that a query carries. Beyond that, the groups only know what they have in common.
+const PREFIXES_MAX: usize = 256;
 
 /// What a client wants to know about each change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,6 +97,20 @@ fn is_same_transaction(one: &Change, other: &Change) -> bool {
 }
 
 impl ChangeOptions {
+    /// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and
+    /// not too many, because the request carries their common prefix anyway.
+    pub(super) fn query(self, prefixes: &[Bytes]) -> FeedQuery {
+        let fields = self.fields;
+        let prefixes =
+            if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
+        FeedQuery {
+            count: self.count as u64,
+            bytes_max: PAGE_BYTES as u64,
+            values_of: fields.values.then_some(ValueType::String),
+            wanted: Wanted { prefixes, cause: fields.cause, edits: fields.elements, patches: false },
+        }
+    }
+
     /// Returns whether the value of a change must still be read.
     pub(super) fn lacks_value(self, change: &Change) -> bool {
         self.fields.values && change.has_value() && change.value.is_none()

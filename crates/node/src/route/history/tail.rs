@@ -1,7 +1,6 @@
 //! One reader of the feed for all consumers of this node that have caught up. It asks the groups only for the prefixes
 //! that someone waits for, and wakes only the consumers that a change concerns.
 
-use super::changes::feed_query;
 use super::pages::{ChangeFields, ChangeOptions, ChangePage, FeedRequest, ReplyMemory};
 use super::points::HistoryPoint;
 use crate::node::Node;
@@ -167,7 +166,7 @@ impl Node {
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
 
-        let query = feed_query(ChangeOptions { count: COUNT, fields, transactions: false }, &prefixes);
+        let query = ChangeOptions { count: COUNT, fields, transactions: false }.query(&prefixes);
         let (_, present) = self.feed_range(namespace, HistoryPoint::Position(from)).await?;
         let mut page = self.read_feed(namespace, from, present, &prefixes, &query).await?;
 
