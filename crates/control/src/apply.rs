@@ -6,12 +6,11 @@ use crate::map::{
     Nomination, ShardId,
 };
 use crate::placement;
-use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::namespace::{BUILT_IN, Mode, STRONG_NAMESPACES, database_number};
 use kvorum_catalog::settings::{
     NAMESPACES_MAX, NamespaceChange, NamespaceSettings, REPLICATION_MAX, TOTAL_SHARDS_MAX, check_name,
 };
-use kvorum_catalog::version::{self, Feature};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardRange};
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
@@ -112,12 +111,7 @@ impl Map {
         }
 
         let mut map = Map { cluster, version: self.version, voters: self.voters.clone(), ..Map::default() };
-        let lowest_version = nodes.values().map(|info| info.founding_version).min().unwrap_or(0);
-        // The oldest version is stored as 0, which the serialized map omits.
-        if lowest_version > version::OLDEST {
-            map.finalized = lowest_version;
-            map.finalizing = lowest_version;
-        }
+        map.set_founding_version(nodes.values());
 
         for (store, info) in nodes {
             map.add_node(*store, &map.storable(info))?;
@@ -127,7 +121,7 @@ impl Map {
         for (id, row) in namespaces {
             row.settings.check()?;
             let mut row = NamespaceRow { active: false, ..row.clone() };
-            clear_unsupported_settings(&mut row.settings, lowest_version);
+            map.clear_later_settings(&mut row.settings);
             map.namespaces.insert(*id, row);
         }
 
@@ -170,8 +164,8 @@ impl Map {
             && row.info == (NodeInfo { life: row.info.life, protocol: row.info.protocol, ..info.clone() })
         {
             // Updating only the id of the node's process run (`life`) or its protocol version must not raise
-            // the cluster map's version: earlier releases store neither field, and all nodes must agree on
-            // that version.
+            // the cluster map's version: it did not in earlier releases, and all nodes must derive the same
+            // version from the log.
             row.info.life = info.life;
             row.info.protocol = info.protocol;
             return Ok(Applied::Outdated);
@@ -207,13 +201,6 @@ impl Map {
             _ => info.life,
         };
         NodeInfo { life, ..self.storable(info) }
-    }
-
-    /// Returns `info` without the fields that the map does not keep at its cluster version.
-    pub(crate) fn storable(&self, info: &NodeInfo) -> NodeInfo {
-        let has_zones = Feature::ZonedPlacement.is_in(self.cluster_version());
-        let zone = if has_zones { info.zone.clone() } else { String::new() };
-        NodeInfo { zone, founding_version: 0, ..info.clone() }
     }
 
     /// Adds a row for a new node and assigns it a slot: its 10-bit id in hybrid timestamps. If the map is full, the row
@@ -292,7 +279,7 @@ impl Map {
         let is_high_database = database_number(name).is_some_and(|number| number >= STRONG_NAMESPACES);
         // `check_name` rejects numbers, but the numbered databases beyond the built-in ones are created on demand.
         if is_high_database && settings.mode == Mode::Strong {
-            Feature::MoreDatabases.check(self.cluster_version())?;
+            self.check_more_databases()?;
         } else {
             check_name(name)?;
         }
@@ -453,10 +440,7 @@ impl Map {
     /// Returns the replica groups that a strong namespace gets at its first use.
     pub fn first_groups(&self, id: u16) -> Vec<ShardRange> {
         let Some(NamespaceRow { settings, .. }) = self.namespaces.get(&id) else { return Vec::new() };
-        let has_groups = Feature::ReplicaGroups.is_in(self.cluster_version());
-        // Before the cluster version that has replica groups, each shard is replicated by itself.
-        let groups = if has_groups { settings.groups.unwrap_or(1) } else { settings.shards };
-        placement::even_groups(id, settings.shards, groups)
+        placement::even_groups(id, settings.shards, self.first_group_count(settings))
     }
 
     /// Marks a namespace as used. A strong namespace gets its first replica groups and their members at this point.
@@ -576,25 +560,6 @@ impl Map {
     pub(crate) fn living_mut(&mut self, id: u16) -> Result<&mut NamespaceRow, Refused> {
         let row = self.namespaces.get_mut(&id).filter(|row| !row.dropped);
         row.ok_or_else(|| Refused(format!("there is no namespace with the number {id}")))
-    }
-}
-
-/// Turns off the settings that need a cluster version above `cluster_version`.
-fn clear_unsupported_settings(settings: &mut NamespaceSettings, cluster_version: u16) {
-    if !Feature::ReplicaGroups.is_in(cluster_version) {
-        settings.groups = None;
-    }
-    if !Feature::LeaderZone.is_in(cluster_version) {
-        settings.leader_zone = None;
-    }
-    if !Feature::PipelineOrder.is_in(cluster_version) {
-        settings.unordered_pipelines = false;
-    }
-    if !Feature::HeldExpiry.is_in(cluster_version) {
-        settings.expiry_held_since = None;
-    }
-    if !Feature::Eviction.is_in(cluster_version) {
-        settings.eviction = Eviction::Off;
     }
 }
 

@@ -174,8 +174,8 @@ impl<'a> AvailableReplicas<'a> {
         self.map.available_namespaces().filter(is_used)
     }
 
-    /// Returns whether a node may lack entries of a namespace. Nodes of release 0.3.0 report nothing, and count
-    /// as complete.
+    /// Returns whether a node may lack entries of a namespace. A node that has sent no heartbeat counts as
+    /// complete.
     fn is_incomplete(&self, store: StoreId, namespace: u16) -> bool {
         let report = self.view.available.get(&store);
         report.is_some_and(|report| {

@@ -211,7 +211,10 @@ fn zones_protect_an_available_namespace_from_cluster_version_5() {
     case.kill(3);
     assert!(case.may_stop(6) && !case.may_stop(1));
     let before = Case::new(&zones, 4, None);
-    assert!(before.map.nodes.values().all(|row| row.info.zone.is_empty()), "0.3.0 would drop the zones");
+    assert!(
+        before.map.nodes.values().all(|row| row.info.zone.is_empty()),
+        "as release 0.3.0 applied this entry"
+    );
     assert_eq!(risks(&before).len(), 3);
     assert_eq!(risks(&before)[0], ("a".to_owned(), "keys of `carts`".to_owned()));
 }

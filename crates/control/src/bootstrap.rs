@@ -472,7 +472,7 @@ impl Inner {
         let row = map.nodes.get(&self.me).filter(|row| row.state != NodeState::Left)?;
         let life = self.lives.after(row.info.life);
         let epoch = row.info.epoch.max(self.info.epoch);
-        // A leader of an earlier release accepts the life without storing it, so each leader is asked only once.
+        // This node's map may not show a registration, so each leader is asked only once.
         let is_registered = self.leader().is_some() && *self.registered_at.lock() == self.leader();
 
         let info = if life == row.info.life || is_registered {

@@ -42,7 +42,7 @@ pub enum Change {
     /// Drops a namespace, whose data is then deleted.
     DropNamespace { id: u16 },
     /// Recreates a numbered database with a new id and these settings, deleting its contents. `also_used`
-    /// allows this even if it may hold keys. Requires that all nodes speak protocol version 2.
+    /// allows this even if it may hold keys.
     NewDatabase { name: String, settings: NamespaceSettings, also_used: bool },
     /// Drops the namespace `id`, and gives its name to the namespace `by`, with these settings. `revisions` are those
     /// that their links must still have.
@@ -83,7 +83,7 @@ pub enum Change {
     /// Applies a change to users whose pieces, `bytes` in total, have all arrived.
     WholeUsers { of: u64, bytes: usize },
     /// Makes every node record the cluster version `to` in its store, provided that the cluster has no nodes
-    /// other than `nodes`, which were found to support it. Release 0.2.0 cannot read this entry.
+    /// other than `nodes`, which were found to support it.
     Finalize { to: u16, nodes: Vec<StoreId> },
     /// Raises the cluster version to `to`, which every node has recorded.
     Finalized { to: u16 },
@@ -112,19 +112,14 @@ impl Change {
                 settings.feature()
             }
             Change::SetNamespace { changes, .. } => changes.iter().filter_map(NamespaceChange::feature).max(),
-            Change::ReplaceNamespace { .. } => Some(Feature::Standby),
-            Change::IfUnchanged { change, .. } => change.feature().max(Some(Feature::ConditionalChanges)),
-            Change::Decide(step) => Some(step.feature()),
-            Change::PermitStop { .. } | Change::EndStopPermit { .. } => Some(Feature::StopPermits),
+            Change::IfUnchanged { change, .. } => change.feature(),
             Change::PlaceAgain { .. } => Some(Feature::RepeatedPlacement),
             Change::EndReplicationChange { .. } => Some(Feature::StagedReplication),
-            Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
-                Some(Feature::ReplicaGroups)
-            }
             Change::Found { .. }
             | Change::Join { .. }
             | Change::SetNode { .. }
             | Change::DropNamespace { .. }
+            | Change::ReplaceNamespace { .. }
             | Change::Activate { .. }
             | Change::Nominate { .. }
             | Change::Led { .. }
@@ -135,7 +130,13 @@ impl Change {
             | Change::Whole { .. }
             | Change::WholeUsers { .. }
             | Change::Finalize { .. }
-            | Change::Finalized { .. } => None,
+            | Change::Finalized { .. }
+            | Change::Seal { .. }
+            | Change::Unseal { .. }
+            | Change::Regroup { .. }
+            | Change::Decide(_)
+            | Change::PermitStop { .. }
+            | Change::EndStopPermit { .. } => None,
         }
     }
 }

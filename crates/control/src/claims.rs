@@ -67,7 +67,7 @@ impl Control {
         for round in inner.boot >> 1..u64::MAX {
             tokio::time::sleep(CLAIM_EVERY).await;
 
-            let map = self.map();
+            let map = self.0.map();
             let mut absent = map.addresses();
             absent.retain(|(store, _)| *store != inner.me && !inner.links.is_up(*store));
             let chosen = absent.get((round % absent.len().max(1) as u64) as usize);

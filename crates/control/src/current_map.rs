@@ -12,9 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-/// The protocol version that introduced [`Call::CurrentMap`].
-const CURRENT_MAP_SINCE: u16 = 5;
-
 /// The timeout for one attempt, and for all attempts together, which allows for two elections.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -52,7 +49,7 @@ impl Control {
             };
 
             match tokio::time::timeout(inner.time_limit(DEADLINE), attempts).await {
-                Ok(()) => Ok(self.map()),
+                Ok(()) => inner.await_migrated_map().await,
                 Err(_) => Err(ControlError::Unknown(last_error)),
             }
         })
@@ -93,17 +90,14 @@ impl Inner {
         }
 
         let leader = self.leader().filter(|leader| self.links.is_up(*leader));
-        // A leader of release 0.3.0 cannot confirm its leadership, so its map is accepted unconfirmed.
-        let is_old = |store: &StoreId| self.protocol_of(*store, &self.map()) < CURRENT_MAP_SINCE;
         let (to, call) = match (leader, round) {
-            (Some(leader), _) if is_old(&leader) => (leader, Call::Map),
             // Every other round tries a relay, because the link to the leader may have just failed.
             (Some(leader), _) if round.is_none_or(|round| round % 2 == 1) => {
                 (leader, Call::CurrentMap { known: self.map().version, may_relay: false })
             }
             _ => {
                 let mut others = self.detector.lock().heard(self.now());
-                others.retain(|store| *store != self.me && !is_old(store));
+                others.retain(|store| *store != self.me);
                 let relay = round.and_then(|round| others.get(round / 2 % others.len().max(1)));
                 let relay = *relay.ok_or("there is no leader")?;
                 (relay, Call::CurrentMap { known: self.map().version, may_relay: true })

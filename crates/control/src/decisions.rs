@@ -3,7 +3,6 @@
 //! group has changed.
 
 use crate::obstacle::Obstacle;
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
@@ -154,23 +153,6 @@ pub enum Step {
     EndTrial(ShardId),
     /// Replaces the list of overloaded groups that are not split.
     Explain(Vec<(ShardId, Obstacle)>),
-}
-
-impl Step {
-    /// Returns the feature that the cluster version must include before this step may be stored.
-    pub(crate) fn feature(&self) -> Feature {
-        match self {
-            Step::Begin(Decision {
-                reason: Reason::Ineffective | Reason::Zone | Reason::Distance, ..
-            })
-            | Step::BeginTrial(_)
-            | Step::EndTrial(_)
-            | Step::Explain(_) => Feature::PlannerTrials,
-            Step::Begin(_) | Step::End { .. } | Step::Hold(_) | Step::Release(_) | Step::Adopt(_) => {
-                Feature::ReplicaGroups
-            }
-        }
-    }
 }
 
 /// The decisions in the cluster map.

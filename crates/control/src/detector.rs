@@ -6,6 +6,7 @@ use crate::decommission::Remaining;
 use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
 use crate::load_report::LoadReport;
 use crate::map::{Map, NodeState, ShardId};
+use crate::migration::Readiness;
 use crate::replica_report::ReplicaReport;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::problem::Problem;
@@ -266,15 +267,14 @@ impl Detector {
             problems: heartbeat.problems,
             remaining: heartbeat.remaining,
             reports: heartbeat.reports,
-            // Nodes of protocol version 1 omit their version.
-            protocol: heartbeat.protocol.max(1),
+            protocol: heartbeat.protocol,
             zone: heartbeat.zone,
             sentinel: heartbeat.sentinel,
             resp_replica: heartbeat.resp_replica,
             synced: heartbeat.synced,
             replicas: heartbeat.replicas,
             available: heartbeat.available,
-            applied_version: heartbeat.applied_version.unwrap_or(heartbeat.map_version),
+            applied_version: heartbeat.applied_version,
             stored_version: heartbeat.stored_version,
             // A measurement of the load is sent only once, and stays valid until the next one.
             load: heartbeat.load.map(Arc::new).or_else(|| same_process?.load.clone()),
@@ -406,6 +406,12 @@ impl Detector {
     pub(crate) fn protocol(&self, store: StoreId, now: u64) -> Option<u16> {
         let heard = self.nodes.get(&store)?;
         self.is_alive(store, now).then_some(heard.protocol)
+    }
+
+    /// Returns whether a live node lets the migration begin.
+    pub(crate) fn readiness(&self, store: StoreId, now: u64) -> Option<Readiness> {
+        let heard = self.nodes.get(&store)?;
+        self.is_alive(store, now).then(|| Readiness::of(heard.protocol, heard.stored_version))
     }
 
     /// Returns the planner's input as of `now`: which nodes are alive or dead, and what their last heartbeats reported.

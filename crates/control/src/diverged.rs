@@ -14,9 +14,6 @@ use kvorum_sync::StoreId;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The protocol version that introduced [`Call::CommittedUpTo`].
-const COMMITTED_UP_TO_SINCE: u16 = 6;
-
 /// How long a new data connection waits for the comparison of the histories.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -106,9 +103,6 @@ impl Inner {
     /// of the Raft leader settle that.
     pub(super) async fn has_other_history(&self, other: StoreId, timeout: Duration) -> Result<bool, String> {
         let Some(index) = self.log.committed_index() else { return Ok(false) };
-        if self.protocol_of(other, &self.map()) < COMMITTED_UP_TO_SINCE {
-            return Ok(false);
-        }
 
         let reply = self.links.call(other, encode(&Call::CommittedUpTo(index))?, timeout).await;
         let its_entry: Option<EntryId> = decode(&reply.map_err(|error| error.to_string())?)?;

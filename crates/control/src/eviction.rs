@@ -74,8 +74,8 @@ pub(super) async fn reject(log_tree: &LogTree, name: &str, is_copy: bool) -> io:
 }
 
 impl Control {
-    /// Waits until this node has been removed from its cluster and that fact is durable. Returns the message
-    /// for the operator.
+    /// Waits until this node has been removed from its cluster and that fact is durable, or until it has met a
+    /// [`Control::migration_obstacle`]. Returns the message for the operator.
     pub async fn removed(&self) -> String {
         let mut removed = self.0.removed.subscribe();
         let outcome = removed.wait_for(Option::is_some).await;

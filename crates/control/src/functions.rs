@@ -13,7 +13,10 @@ impl Control {
     /// # Errors
     /// As [`Control::change`].
     pub fn change_functions(&self, change: FunctionsChange) -> Boxed<'_, Result<u64, ControlError>> {
-        Box::pin(async move { self.0.change_functions(change).await })
+        Box::pin(async move {
+            self.0.await_migrated_map().await?;
+            self.0.change_functions(change).await
+        })
     }
 }
 

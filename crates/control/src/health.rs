@@ -88,13 +88,13 @@ impl Control {
 
     /// Whether a majority of the voters is running, and this node hears them or a node that does.
     pub fn reaches_majority(&self) -> bool {
-        safety::has_majority(&self.map(), &self.view())
+        safety::has_majority(&self.0.map(), &self.view())
     }
 
     /// Whether so many voters are known to be silent that no majority is left. Unlike the opposite of
     /// [`Control::reaches_majority`], this is false just after this node has started or was paused.
     pub fn has_lost_majority(&self) -> bool {
-        let map = self.map();
+        let map = self.0.map();
         let now = self.0.now();
         let detector = self.0.detector.lock();
         let view = detector.view(now);

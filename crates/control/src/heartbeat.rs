@@ -92,19 +92,11 @@ pub(crate) struct Heartbeat {
     /// The data still to be handed off, while the sender is being decommissioned.
     #[serde(default, rename = "keeping")]
     pub remaining: Option<Remaining>,
-    /// The sender's clock readings. Release 0.1.0 does not send them.
-    #[serde(default)]
+    /// The sender's clock readings.
     pub clock: Option<ClockReport>,
     pub reports: Vec<Report>,
-    /// Always set. Release 0.3.0 refuses to change users without it.
-    #[serde(default)]
-    pub knows_users: bool,
-    /// The sender's protocol version. Nodes of version 1 omit it.
-    #[serde(default)]
+    /// The sender's protocol version.
     pub protocol: u16,
-    /// Always set. Release 0.3.0 refuses to set `max-size` without it.
-    #[serde(default)]
-    pub knows_max_size: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
     /// `host:port` of the sender's Sentinel listener; empty if it has none.
@@ -119,14 +111,10 @@ pub(crate) struct Heartbeat {
     pub synced: u64,
     #[serde(default, skip_serializing_if = "ReplicaReport::is_empty")]
     pub replicas: ReplicaReport,
-    /// Absent before protocol version 5.
-    #[serde(default)]
     pub available: Option<AvailableReport>,
-    /// The version of the map whose namespaces the sender uses. Absent before protocol version 5.
-    #[serde(default)]
-    pub applied_version: Option<u64>,
-    /// The cluster version that the sender has recorded in its store. Releases up to 0.2.0 omit it.
-    #[serde(default)]
+    /// The version of the map whose namespaces the sender uses.
+    pub applied_version: u64,
+    /// The cluster version that the sender has recorded in its store; 0 until it has applied a map.
     pub stored_version: u16,
     /// A new measurement of the load. Unlike the other fields, the previous one stays valid if this is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -369,7 +357,7 @@ mod tests {
             load: None,
             stored_version: 4,
             available: Some(AvailableReport { placement: Some(u64::MAX), ..AvailableReport::default() }),
-            applied_version: Some(3),
+            applied_version: 3,
             zone: "a".to_owned(),
             sentinel: "a:26379".to_owned(),
             resp_replica: "a:6380".to_owned(),
@@ -392,15 +380,9 @@ mod tests {
                 ..ClockReport::default()
             }),
             reports,
-            knows_users: true,
             protocol: 7,
-            knows_max_size: true,
         };
         let bytes = serde_json::to_vec(&heartbeat).unwrap();
-        let before = br#"{"boot":1,"number":2,"hears":[],"sync_micros":0,"map_version":4,"reports":[]}"#;
-        let before = serde_json::from_slice::<Heartbeat>(before).unwrap();
-        assert_eq!((before.remaining, before.clock), (None, None), "of an earlier release");
-        assert!(!before.knows_users && !before.knows_max_size);
         assert_eq!(serde_json::from_slice::<Heartbeat>(&bytes).unwrap(), heartbeat);
     }
 

@@ -39,6 +39,9 @@ mod log_store;
 mod log_tree;
 mod map;
 mod message;
+mod migration;
+#[cfg(test)]
+mod migration_tests;
 mod moved_nodes;
 mod network;
 mod newer_map;
@@ -59,6 +62,7 @@ mod regroup_model;
 mod regroup_tests;
 #[cfg(test)]
 mod repair_tests;
+mod replay;
 mod replica_report;
 mod replication_change;
 mod safety;
@@ -93,6 +97,7 @@ pub use load_report::{LoadReport, ShardValue};
 pub use log_tree::has_cluster_state;
 pub use map::{ClusterId, GroupRow, LeaderChange, Map, NamespaceRow, NodeInfo, NodeRow, NodeState, Origin};
 pub use message::Claim;
+pub use migration::MIGRATED_VERSION;
 pub use network::{LinkError, Links, Pending};
 pub use obstacle::Obstacle;
 pub use propose::ControlError;
@@ -164,6 +169,8 @@ pub struct ControlParts {
     /// The store's last durable write-ahead log sequence when it was opened, before this process wrote
     /// anything.
     pub synced_at_open: u64,
+    /// The cluster version that the store has recorded.
+    pub stored_version: u16,
     /// For tests: takes snapshots and replaces silent nodes much sooner.
     pub stress: bool,
     /// For tests: lets light load cause splits, merges and moves of leaders within seconds.
@@ -183,13 +190,14 @@ struct Inner {
     replaces: bool,
     lives: Lives,
     /// The Raft leader through which this run of the process was registered in the cluster map. It is
-    /// remembered because a leader of an earlier release does not store that registration.
+    /// remembered because that does not raise the map's version, so a node that only fetches maps may not see it.
     registered_at: Mutex<Option<StoreId>>,
     namespaces: BTreeMap<u16, NamespaceRow>,
     functions: Libraries,
     users: Users,
     /// Whether the store had a cluster map when the node started.
     had_map: bool,
+    migration: migration::Migration,
     links: Arc<dyn Links>,
     clock: Arc<dyn Clock>,
     time: Arc<Time>,
@@ -284,17 +292,17 @@ pub struct NodeStatus {
 }
 
 impl Control {
-    /// The newest map that this node has; version 0 before there is a cluster.
+    /// The newest map that this node has. It is empty, with version 0, before there is a cluster and during a migration.
     pub fn map(&self) -> Arc<Map> {
-        self.0.maps.borrow().clone()
+        self.0.migrated_map().unwrap_or_default()
     }
 
     /// Returns the name of a node, for messages.
     pub fn name(&self, store: StoreId) -> String {
-        decommission::name_of(&self.map(), store)
+        decommission::name_of(&self.0.map(), store)
     }
 
-    /// Watches the map.
+    /// Watches the map. Unlike [`Control::map`], this also shows the maps from before a migration.
     pub fn changes(&self) -> watch::Receiver<Arc<Map>> {
         self.0.maps.clone()
     }
@@ -427,7 +435,7 @@ impl Control {
                 }
                 Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
                 Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
-                Call::Map => encode(&*self.map()),
+                Call::Map => encode(&*self.0.map()),
                 Call::CurrentMap { known, may_relay } => {
                     encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
                 }
@@ -462,12 +470,12 @@ impl Control {
                     encode(&self.0.welcome(store, info, cluster, replaces).await)
                 }
                 Question::Known { store, cluster } => {
-                    let map = self.map();
+                    let map = self.0.map();
                     let is_ours = map.is_founded() && map.cluster == cluster;
                     encode(&if is_ours { self.0.known(store, &map) } else { Known::Unknown })
                 }
                 Question::InUse { store, cluster, lives, committed } => {
-                    let map = self.map();
+                    let map = self.0.map();
                     let unknown = StoreUsage::unknown(self.0.me);
                     let is_ours = map.is_founded() && map.cluster == cluster;
                     encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { unknown })
@@ -478,11 +486,12 @@ impl Control {
 
     /// Returns the state of the control plane and of every node, as this node sees it.
     pub fn status(&self) -> ControlStatus {
-        let map = self.map();
+        let map = self.0.map();
         let metrics = self.0.raft.metrics().borrow().clone();
         let is_any_leaving = map.nodes.values().any(|row| row.state == NodeState::Leaving);
         // Only the progress of leaving nodes needs the view. Building it locks the detector, so that comes first.
         let view = is_any_leaving.then(|| self.view());
+        let migration = self.0.describe_migration(&map);
         let now = self.0.now();
         let detector = self.0.detector.lock();
 
@@ -518,7 +527,7 @@ impl Control {
             leader: self.0.leader(),
             term: metrics.current_term,
             nodes: map.nodes.keys().copied().map(node_status).collect(),
-            trouble: self.0.trouble.borrow().clone().or(raft_error),
+            trouble: self.0.trouble.borrow().clone().or(raft_error).or(migration),
             map: map.clone(),
         }
     }

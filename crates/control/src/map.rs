@@ -70,12 +70,11 @@ pub struct NodeInfo {
     /// The node's protocol version (see `protocol`); 0 for nodes of version 1, which do not announce it.
     #[serde(default)]
     pub protocol: u16,
-    /// The node's zone; empty if it has none. The map keeps it only from cluster version 5 on, because release
-    /// 0.3.0 would drop it, and would then place the entries of available namespaces differently.
+    /// The node's zone; empty if it has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
     /// The highest cluster version at which the node may found a cluster; 0 up to release 0.2.0. It is not
-    /// kept in the map, because release 0.2.0 would drop it.
+    /// kept in the map.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub founding_version: u16,
 }
@@ -319,14 +318,13 @@ pub struct Map {
     pub groups: BTreeMap<ShardId, GroupRow>,
     /// The voters of the control plane.
     pub voters: BTreeSet<StoreId>,
-    /// The function libraries. Nodes of release 0.1.0 do not support them, and cannot apply changes to
-    /// them.
+    /// The function libraries.
     #[serde(default, skip_serializing_if = "Libraries::is_untouched")]
     pub functions: Libraries,
-    /// The users. Nodes of release 0.1.0 do not support them, and cannot apply changes to them.
+    /// The users.
     #[serde(default, skip_serializing_if = "Users::is_untouched")]
     pub users: Users,
-    /// The number of leader changes, by namespace id and reason. Nodes of release 0.1.0 do not count them.
+    /// The number of leader changes, by namespace id and reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "pairs")]
     pub leader_changes: BTreeMap<(u16, LeaderChange), u64>,
     /// The cluster version, or 0 for the oldest one. Read it with [`Map::cluster_version`].
@@ -336,7 +334,7 @@ pub struct Map {
     /// `finalized` until all nodes have done so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub finalizing: u16,
-    /// The planner's decisions about load and size. There are none before cluster version 4.
+    /// The planner's decisions about load and size.
     #[serde(default, skip_serializing_if = "Decisions::is_empty")]
     pub decisions: Decisions,
     /// The permission to stop. It is not used before cluster version 6.

@@ -49,10 +49,10 @@ pub(crate) enum Call {
     /// recovery.
     TakeOver {
         term: u64,
-        /// The newest map that any survivor has. Releases up to 0.4.0 neither send nor use it.
+        /// The newest map that any survivor has.
         #[serde(default)]
         newest: Option<Box<Map>>,
-        /// The nodes that survive the recovery. Releases up to 0.4.0 neither send nor use this field.
+        /// The nodes that survive the recovery.
         #[serde(default)]
         survivors: Option<BTreeSet<StoreId>>,
     },
@@ -65,7 +65,7 @@ pub(crate) struct Append {
     pub prev_log_id: Option<LogId>,
     pub entries: Vec<Entry>,
     pub leader_commit: Option<LogId>,
-    /// The leader's last committed entry at or before `prev_log_id`. Releases up to 0.4.0 neither send nor use it.
+    /// The leader's last committed entry at or before `prev_log_id`.
     #[serde(default)]
     pub prev_committed: Option<EntryId>,
 }
@@ -159,8 +159,7 @@ pub(crate) enum BootstrapState {
         #[serde(default)]
         voted: bool,
     },
-    /// The node belongs to no cluster and has data. It founds one by itself, which its peers then join. To release
-    /// 0.3.0, which cannot decode this, it seems to be down.
+    /// The node belongs to no cluster and has data. It founds one by itself, which its peers then join.
     WithData,
     /// The node belongs to this cluster.
     Member { cluster: ClusterId },

@@ -35,6 +35,9 @@ pub enum LinkError {
     /// The peer refused the request.
     #[error("refused: {0}")]
     Refused(String),
+    /// The request was not sent, because the peer runs release 0.4.0 or an earlier one.
+    #[error("not sent: {0}")]
+    OldRelease(String),
 }
 
 /// The operations that the control plane needs from the transport. No method blocks.

@@ -45,9 +45,7 @@ impl Suitability {
     fn of(map: &Map, store: StoreId) -> Suitability {
         match map.state(store) {
             NodeState::Draining => Suitability::Draining,
-            NodeState::Down if Feature::PlacementOnLiveNodes.is_in(map.cluster_version()) => {
-                Suitability::Down
-            }
+            NodeState::Down if map.places_on_live_nodes() => Suitability::Down,
             _ => Suitability::Serving,
         }
     }

@@ -45,6 +45,8 @@ impl Control {
     /// [`ControlError::Unknown`] if no reply arrives in time.
     pub fn change(&self, change: Change) -> Boxed<'_, Result<Applied, ControlError>> {
         Box::pin(async move {
+            self.0.await_migrated_map().await?;
+
             // A node of an earlier release could not read such a change from the log.
             if let Some(feature) = change.feature()
                 && let Err(error) = feature.check(self.map().cluster_version())

@@ -10,8 +10,7 @@ const SHARDS_MAX: usize = 1024;
 /// The maximum number of data transfers between replicas that one heartbeat reports.
 const TRANSFERS_MAX: usize = 64;
 
-/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier
-/// releases.
+/// The state of a node's replicas. It is empty on a healthy node with little data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaReport {
@@ -21,7 +20,7 @@ pub struct ReplicaReport {
     pub receiving: BTreeSet<ShardId>,
     /// Replicas with a damaged file.
     pub damaged: BTreeSet<ShardId>,
-    /// The shards of those replicas in which the files are. Release 0.3.0 does not report them.
+    /// The shards of those replicas in which the files are.
     pub damaged_shards: BTreeSet<ShardId>,
     /// Replicas that need a new copy of their data, which does not fit beside the outdated one.
     pub without_space_for_copy: BTreeSet<ShardId>,

@@ -9,7 +9,6 @@ use crate::map::Map;
 use crate::stop_permit::StopPermit;
 use crate::{Control, ControlError, safety};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -76,15 +75,13 @@ fn are_all_others_stopping(map: &Map, view: &View, me: StoreId) -> bool {
 pub enum StopDecision {
     /// The node has the permission for [`STOP_LEASE_SECONDS`].
     Granted,
-    /// The cluster can do without the node, but cannot record the permission before its upgrade is finalized.
-    Unreserved,
     /// The node may not stop, for these reasons.
     Refused(Vec<String>),
 }
 
 impl Control {
     /// Requests the permission to stop for a node, which only one node has at a time. It is refused unless the cluster
-    /// can do without the node. A cluster whose version cannot record the permission yet returns `Unreserved` instead.
+    /// can do without the node.
     ///
     /// # Errors
     /// [`ControlError::Unknown`] if the control plane does not reply in time. A permission that is granted all the same
@@ -103,9 +100,6 @@ impl Control {
             let obstacles = safety::obstacles_to_stopping(&map, &view, store);
             if !obstacles.is_empty() {
                 return Ok(StopDecision::Refused(obstacles));
-            }
-            if !Feature::StopPermits.is_in(map.cluster_version()) {
-                return Ok(StopDecision::Unreserved);
             }
 
             let boot = registered_boot(&map, &view, store);

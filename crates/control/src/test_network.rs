@@ -55,6 +55,7 @@ struct Wires {
     cut: BTreeSet<(StoreId, StoreId)>,
     /// If set, only calls of this kind, such as `Vote`, are delivered.
     only: Option<&'static str>,
+    drops_heartbeats: bool,
     /// The source of random delays and losses, while fault injection is on.
     dice: Option<fastrand::Rng>,
     /// The time that each call takes, and what each of its bytes adds to that.
@@ -98,6 +99,8 @@ pub(super) struct Machine {
     pub(super) port: u16,
     /// Whether the operator has declared that this node replaces another one.
     pub(super) replaces: bool,
+    /// The cluster version that its store has recorded, and at which it founds a cluster.
+    pub(super) version: u16,
     dir: TempDir,
     running: Option<(Store, Control, watch::Sender<()>)>,
     network: TestNetwork,
@@ -124,6 +127,7 @@ impl TestNetwork {
             store_id: StoreId(store),
             port: 7000,
             replaces: false,
+            version: crate::MIGRATED_VERSION,
             dir,
             running: None,
             network: self.clone(),
@@ -196,6 +200,10 @@ impl TestNetwork {
         self.wires.lock().only = kind;
     }
 
+    pub(super) fn set_drops_heartbeats(&self, drops_heartbeats: bool) {
+        self.wires.lock().drops_heartbeats = drops_heartbeats;
+    }
+
     fn at(&self, from: StoreId, address: &str) -> Option<Running> {
         let wires = self.wires.lock();
         let running = wires.running.get(address)?;
@@ -223,7 +231,7 @@ async fn answered(
 pub(super) fn namespaces() -> BTreeMap<u16, NamespaceRow> {
     let row = |id: u16, mode| NamespaceRow {
         name: if id == 16 { "entity".to_owned() } else { id.to_string() },
-        settings: NamespaceSettings::new(mode),
+        settings: NamespaceSettings { groups: (id == 0).then_some(16), ..NamespaceSettings::new(mode) },
         active: id == 0,
         dropped: false,
     };
@@ -266,6 +274,7 @@ impl Machine {
             name: self.called.unwrap_or(self.name).into(),
             peer: self.address(),
             protocol: crate::PROTOCOL,
+            founding_version: self.version,
             epoch: kvorum_sync::Epoch::new(u32::try_from(self.boots).unwrap()).unwrap(),
             ..NodeInfo::default()
         };
@@ -289,6 +298,7 @@ impl Machine {
             sentinel: String::new(),
             resp_replica: String::new(),
             synced_at_open,
+            stored_version: self.version,
             stress: false,
             eager_planner: false,
         })
@@ -374,6 +384,9 @@ impl TestLinks {
 
 impl Links for TestLinks {
     fn send(&self, to: StoreId, body: Bytes) {
+        if self.network.wires.lock().drops_heartbeats {
+            return;
+        }
         if let Some(running) = self.peer(to) {
             running.control.handle_message(self.me, &body);
         }

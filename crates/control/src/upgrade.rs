@@ -8,9 +8,9 @@
 use crate::change::{Applied, Change};
 use crate::detector::{DEAD_AFTER_MICROS, HEARTBEAT_EVERY_MICROS, View};
 use crate::map::Map;
-use crate::{Control, ControlError};
+use crate::{Control, ControlError, MIGRATED_VERSION};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::{NEWEST, OLDEST};
+use kvorum_catalog::version::NEWEST;
 use kvorum_sync::StoreId;
 use serde::Serialize;
 use std::time::Duration;
@@ -51,9 +51,10 @@ impl Upgrade {
 }
 
 impl Map {
-    /// Returns the cluster version, which decides the features that may be used.
+    /// Returns the cluster version, which decides the features that may be used. Nothing runs below
+    /// [`MIGRATED_VERSION`], so an older map counts as that version.
     pub fn cluster_version(&self) -> u16 {
-        self.finalized.max(OLDEST)
+        self.finalized.max(MIGRATED_VERSION)
     }
 
     /// Begins to raise the cluster version to `to`, which every node must then record in its store. Returns
@@ -61,7 +62,7 @@ impl Map {
     /// found to support it.
     pub(crate) fn finalize(&mut self, to: u16, nodes: &[StoreId]) -> Applied {
         let were_all_checked = self.addresses().iter().all(|(store, _)| nodes.contains(store));
-        if to <= self.finalizing.max(OLDEST) || !were_all_checked {
+        if to <= self.finalizing || !were_all_checked {
             return Applied::Outdated;
         }
         self.finalizing = to;
@@ -129,7 +130,7 @@ impl Control {
     /// Refuses unless every node is running and supports the version.
     pub fn finalize(&self) -> Boxed<'_, Result<(), ControlError>> {
         Box::pin(async move {
-            let map = self.map();
+            let map = self.0.await_migrated_map().await?;
             if map.finalizing >= NEWEST {
                 return Ok(());
             }

@@ -20,7 +20,10 @@ impl Control {
     /// # Errors
     /// As [`Control::change`].
     pub fn change_users(&self, change: UsersChange) -> Boxed<'_, Result<Option<u64>, ControlError>> {
-        Box::pin(async move { self.0.change_users(change).await })
+        Box::pin(async move {
+            self.0.await_migrated_map().await?;
+            self.0.change_users(change).await
+        })
     }
 }
 

@@ -6,7 +6,6 @@ use crate::change::Change;
 use crate::detector::DEAD_AFTER_MICROS;
 use crate::map::{ClusterId, NodeInfo, NodeRow, NodeState};
 use crate::message::JoinReply;
-use crate::safety::has_majority;
 use kvorum_sync::StoreId;
 
 /// A joining node at a different address takes over an existing node's name only after that node has been
@@ -42,7 +41,7 @@ impl Inner {
         replaces: bool,
     ) -> JoinReply {
         let map = self.map();
-        if !map.is_founded() {
+        if !map.is_migrated() {
             return JoinReply::Later("it has no cluster map yet".to_owned());
         }
         if let Some(other) = cluster.filter(|cluster| *cluster != map.cluster) {
@@ -85,7 +84,7 @@ impl Inner {
 
         // Without a majority the replacement would stay in the log. If the former store returned, for example because
         // its volume is mounted again, its own vote would then remove it.
-        if namesake.is_some() && !self.confirms_majority().await {
+        if namesake.is_some() && self.confirm_map(Some(1)).await.is_err() {
             return JoinReply::Later(format!(
                 "this node replaces `{}` once a majority of the voters runs without it",
                 info.name
@@ -102,12 +101,6 @@ impl Inner {
             Err(ControlError::Refused(why)) => JoinReply::Refused(why),
             Err(ControlError::Unknown(why)) => JoinReply::Later(why),
         }
-    }
-
-    async fn confirms_majority(&self) -> bool {
-        // A leader of release 0.3.0 confirms nothing, so the heartbeats have to agree too.
-        let view = self.detector.lock().view(self.now());
-        has_majority(&self.map(), &view) && self.confirm_map(Some(1)).await.is_ok()
     }
 }
 

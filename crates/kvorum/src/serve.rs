@@ -113,6 +113,9 @@ pub(crate) fn serve(
 
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
+    if let Some(obstacle) = node.migration_obstacle() {
+        return Err(obstacle.to_owned());
+    }
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed).and(saved) }
 }
 

@@ -8,6 +8,7 @@ use crate::admin::problems::{ScriptAborts, Timeouts, Watchdog};
 use crate::admin::servers::ServerAnswers;
 use crate::available::host::LocalHost;
 use crate::backup::{self, CheckpointTracker};
+use crate::migration;
 use crate::orphans::OrphanSweep;
 use crate::repair::{Replacement, rejoin};
 use crate::route::{Batcher, TaskQueue};
@@ -158,7 +159,8 @@ impl Node {
         let synced_at_open = store.synced();
         let saves = CheckpointTracker::open(Arc::clone(fs), &settings.data_dir, Arc::clone(clock))?;
 
-        if settings.cluster.is_none() && control::has_cluster_state(&store)? {
+        let has_cluster_state = control::has_cluster_state(&store)?;
+        if settings.cluster.is_none() && has_cluster_state {
             return Err(Error::Invalid(format!(
                 "{} belongs to a cluster: start it with --peer and its previous options",
                 settings.data_dir.display()
@@ -166,7 +168,7 @@ impl Node {
         }
 
         let background_threads = parts.background_threads;
-        let local = Arc::new(LocalStore::open(settings, store, parts, timings)?);
+        let local = Arc::new(migration::open_local(settings, store, parts, timings, has_cluster_state)?);
         let inner = Arc::new(Inner {
             host: Arc::new(LocalHost(Arc::clone(&local))),
             local,
@@ -260,6 +262,12 @@ impl Node {
             }
             None => std::future::pending().await,
         }
+    }
+
+    /// Returns the message for the operator, if [`Node::removed`] has resolved because the cluster runs an earlier
+    /// release. Nothing is recorded then, and the directory can start again.
+    pub fn migration_obstacle(&self) -> Option<&str> {
+        self.control()?.migration_obstacle()
     }
 
     /// Waits until the node must be shut down and opened again, because a file with its own state is

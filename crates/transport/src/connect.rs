@@ -5,7 +5,7 @@ use crate::handshake::{
     Answer, GREETING_BYTES, Greeting, Hello, Purpose, Record, Side, check_same_cluster,
     check_secret_presence, is_proven, judge, prove,
 };
-use crate::handshake::{HAS_NO_TLS, SECRET_MISSING, SECRETS_DIFFER};
+use crate::handshake::{HAS_NO_TLS, OLD_RELEASE, SECRET_MISSING, SECRETS_DIFFER};
 use crate::tls::{self, Tls};
 use crate::types::{Identity, Secret};
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use tokio::net::TcpStream;
 pub(super) struct SessionRules<'a> {
     pub(super) identity: Identity,
     pub(super) lanes: u8,
-    pub(super) knows_bulk: bool,
     pub(super) secret: Option<&'a Secret>,
     pub(super) previous_secret: Option<Option<&'a Secret>>,
     pub(super) tls: Option<Tls>,
@@ -207,16 +206,18 @@ impl SessionRules<'_> {
 
         let identity = self.identity.clone();
         let lanes = self.lanes;
-        let knows_bulk = self.knows_bulk;
         let secret = self.secret.is_some();
-        Ok(Hello { identity, purpose, session, lanes, knows_bulk, secret, nonce })
+        Ok(Hello { identity, purpose, session, lanes, is_old_release: false, secret, nonce })
     }
 
-    /// Checks the other node's hello. Fails if that node is in another cluster, if only one side has a cluster secret, if
-    /// it has this node's store id (except for a one-off call), or if it is not the `expected` node.
+    /// Checks the other node's hello. Fails if that node is in another cluster or of an old release, if only one side has a
+    /// cluster secret, if it has this node's store id (except for a one-off call), or if it is not the `expected` node.
     fn judge(&self, hello: &Hello, expected: Option<StoreId>) -> Result<(), String> {
         let check_identity = if hello.purpose == Purpose::Ask { check_same_cluster } else { judge };
         check_identity(&self.identity, &hello.identity)?;
+        if hello.is_old_release {
+            return Err(OLD_RELEASE.into());
+        }
         check_secret_presence(self.secret.is_some(), hello.secret)?;
 
         match expected {

@@ -29,6 +29,9 @@ pub(super) const SECRET_MISSING: &str =
 pub(super) const SECRETS_DIFFER: &str =
     "the cluster secrets of the two nodes differ: give both the same --cluster-secret-file";
 
+/// The refusal of a node whose release this one cannot run beside.
+pub(super) const OLD_RELEASE: &str = "one node runs release 0.4.0 or an earlier one: upgrade the cluster through release 0.5.0, or stop all nodes and then start them with the new release";
+
 const NONCE_BYTES: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
 const REASON_BYTES_MAX: usize = 1024;
@@ -204,8 +207,8 @@ pub(super) struct Hello {
     pub(super) session: u64,
     /// The number of data connections (lanes) that this side proposes for the session.
     pub(super) lanes: u8,
-    /// Whether this side can have a bulk connection. Releases up to 0.4.0 cannot.
-    pub(super) knows_bulk: bool,
+    /// Whether this side runs release 0.4.0 or an earlier one, whose hello lacks the last byte.
+    pub(super) is_old_release: bool,
     /// Whether this side has a cluster secret.
     pub(super) secret: bool,
     /// This side's random challenge.
@@ -296,7 +299,7 @@ impl Hello {
         to.put_u8(u8::from(self.secret));
         to.put_u64_le(self.session);
         put_identity(&self.identity, to);
-        to.put_u8(u8::from(self.knows_bulk));
+        to.put_u8(u8::from(!self.is_old_release));
     }
 
     /// Decodes a hello. Returns `None` if the body is truncated, and an error if the connection's purpose is unknown.
@@ -310,10 +313,9 @@ impl Hello {
         let session = body.try_get_u64_le().ok()?;
 
         let identity = read_identity(&mut body)?;
-        // This byte is optional, because a release without bulk connections does not send it.
-        let knows_bulk = body.first() == Some(&1);
+        let is_old_release = body.first() != Some(&1);
 
-        let to_hello = |purpose| Hello { identity, purpose, session, lanes, knows_bulk, secret, nonce };
+        let to_hello = |purpose| Hello { identity, purpose, session, lanes, is_old_release, secret, nonce };
         Some(Purpose::of(purpose, lane).map(to_hello))
     }
 }
@@ -331,7 +333,8 @@ pub(super) fn put_identity(identity: &Identity, to: &mut BytesMut) {
     to.put_u64_le(identity.life);
 }
 
-/// Decodes an identity, or returns `None` if it is truncated. An earlier release does not send `life`, which is then 0.
+/// Decodes an identity, or returns `None` if it is truncated. `life` may be missing, so that the oldest releases
+/// are refused with the reason.
 pub(super) fn read_identity(body: &mut &[u8]) -> Option<Identity> {
     let store = StoreId(body.try_get_u64_le().ok()?);
     let has_cluster = body.try_get_u8().ok()? == 1;

@@ -10,14 +10,14 @@ pub(super) fn identity(store: u64, cluster: Option<u128>) -> Identity {
     Identity { store: StoreId(store), name, cluster, empty: true, map_version: 3, life: 5 }
 }
 
-pub(super) fn hello() -> Hello {
+pub(crate) fn hello() -> Hello {
     let identity = identity(7, Some(9));
     Hello {
         identity,
         purpose: Purpose::Data(3),
         session: 77,
         lanes: 4,
-        knows_bulk: true,
+        is_old_release: false,
         secret: true,
         nonce: [5; 32],
     }

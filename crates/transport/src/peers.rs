@@ -31,12 +31,11 @@ pub(super) struct Session {
 pub(super) struct SessionLanes {
     /// The number of data connections, at least one.
     pub(super) data: u8,
-    pub(super) has_bulk: bool,
 }
 
 impl SessionLanes {
     pub(super) fn iter(self) -> impl Iterator<Item = Lane> {
-        (0..self.data).map(Lane::Data).chain(self.has_bulk.then_some(Lane::Bulk))
+        (0..self.data).map(Lane::Data).chain([Lane::Bulk])
     }
 }
 
@@ -61,12 +60,12 @@ impl Session {
     }
 
     /// Returns the send queue of a connection, or `None` if that connection is down. Lane numbers wrap around at the
-    /// session's number of lanes. A peer without a bulk connection gets that traffic on the control connection.
+    /// session's number of lanes.
     fn link(&self, lane: Lane) -> Option<Arc<Link>> {
         let position = match lane {
             Lane::Data(number) => number.checked_rem(self.lanes.data)?,
-            Lane::Bulk if self.lanes.has_bulk => self.lanes.data,
-            Lane::Bulk | Lane::Control => return Some(Arc::clone(&self.control)),
+            Lane::Bulk => self.lanes.data,
+            Lane::Control => return Some(Arc::clone(&self.control)),
         };
         self.data.lock().get(usize::from(position))?.clone()
     }
@@ -103,9 +102,9 @@ const DUPLICATE_STORE: &str =
 /// existing session is kept. A restarted node is refused for this reason only until its previous session has
 /// ended.
 ///
-/// `life` is a random number for each run of a process. It is 0, and so unknown, for a node of an earlier release.
+/// `life` is a random number for each run of a process.
 fn is_duplicate_store(before: &Identity, now: &Identity) -> bool {
-    before.life != now.life && before.life != 0 && now.life != 0
+    before.life != now.life
 }
 
 #[derive(Default)]

@@ -107,7 +107,6 @@ impl Sessions {
         SessionRules {
             identity: self.identity.read().clone(),
             lanes: self.settings.lanes.max(1),
-            knows_bulk: true,
             secret: self.settings.secret.as_ref(),
             previous_secret: self.settings.previous_secret.as_ref().map(Option::as_ref),
             is_tls_optional: self.settings.is_tls_optional,
@@ -243,7 +242,7 @@ impl Sessions {
     fn session(&self, hello: &Hello, number: u64, dialler: StoreId) -> Arc<Session> {
         let identity = hello.identity.clone();
         let data = hello.lanes.min(self.settings.lanes).max(1);
-        let lanes = SessionLanes { data, has_bulk: hello.knows_bulk };
+        let lanes = SessionLanes { data };
 
         let control = Link::new(Lane::Control, self.bounds(), self.peers.counts(identity.store));
         Session::new(identity, number, dialler, lanes, control)

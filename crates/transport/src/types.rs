@@ -55,7 +55,7 @@ pub struct Identity {
     pub empty: bool,
     /// The version of the node's cluster map.
     pub map_version: u64,
-    /// A random number that identifies this run of the node's process; 0 for a node of an earlier release.
+    /// A random number that identifies this run of the node's process.
     pub life: u64,
 }
 
@@ -85,6 +85,13 @@ pub enum CallError {
     /// The call arrived, and the other side replied with this error message.
     #[error("refused: {0}")]
     Refused(String),
+}
+
+impl CallError {
+    /// Returns whether the call was not sent because the other node runs release 0.4.0 or an earlier one.
+    pub fn is_old_release(&self) -> bool {
+        matches!(self, CallError::NotSent(reason) if reason.ends_with(crate::handshake::OLD_RELEASE))
+    }
 }
 
 impl From<NotSent> for CallError {

@@ -354,12 +354,12 @@ async function summaries(browser, [node]) {
 }
 
 async function version(browser) {
-  const node = await Node.make("upgraded", ["--initial-version", "3"]);
+  const node = await Node.make("upgraded", ["--initial-version", "6"]);
   await node.start();
   const page = await tab(browser);
   await check("an upgrade is shown until it is finalized", async () => {
     await show(page, `${node.console}#nodes`);
-    assert.match(await fact(page, "Cluster version"), /^3\. This node can run version \d+; see kvorum cluster upgrade\.$/);
+    assert.match(await fact(page, "Cluster version"), /^6\. This node can run version \d+; see kvorum cluster upgrade\.$/);
     const { newest } = await (await fetch(`http://127.0.0.1:${node.http}/v1/cluster/upgrade`, { method: "POST" })).json();
     await show(page, `${node.console}#nodes`);
     assert.equal(await fact(page, "Cluster version"), String(newest));

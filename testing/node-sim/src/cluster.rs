@@ -61,11 +61,6 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns whether some node may still run at a cluster version below `version`.
-    pub(crate) fn is_below_version(&self, version: u8) -> bool {
-        self.is_upgrading.get() && self.setup.version_before_upgrade() < version
-    }
-
     pub(crate) fn new(
         world: &World,
         setup: Setup,
@@ -183,7 +178,7 @@ impl Cluster {
             line += &format!(" --name {} --peer {}", node.name, node.peer_address());
             line.extend(setup.has_zones.then(|| format!(" --zone z{}", node.zone())));
             if setup.is_upgrading {
-                line += &format!(" --initial-version {}", setup.version_before_upgrade());
+                line += " --initial-version 6";
             }
         }
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();

@@ -45,11 +45,6 @@ impl Setup {
     pub(crate) fn is_standalone(&self) -> bool {
         self.nodes == 1
     }
-
-    /// Returns the cluster version at which an upgrade begins: that of one of the last two releases.
-    pub(crate) fn version_before_upgrade(&self) -> u8 {
-        if self.seed.is_multiple_of(2) { 6 } else { 5 }
-    }
 }
 
 /// Returns the settings of a node that stays alone.

@@ -16,6 +16,7 @@ use crate::lives::Lives;
 use crate::log_store::LogStore;
 use crate::log_tree::{DIVERGED, FOUNDING, LogTree};
 use crate::map::Map;
+use crate::migration::Migration;
 use crate::network::Network;
 use crate::newer_map;
 use crate::planner::PlannerConfig;
@@ -161,6 +162,7 @@ impl Control {
         let has_own_data = parts.has_own_data;
         let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined, has_own_data };
         let claims = ReceivedClaims::new(micros_of(&*parts.clock), parts.is_empty);
+        let migration = Migration::new(&map, &maps.borrow(), parts.stored_version);
 
         let inner = Arc::new(Inner {
             me: parts.me,
@@ -174,6 +176,7 @@ impl Control {
             functions: parts.functions,
             users: parts.users,
             had_map: map.is_founded(),
+            migration,
             links: parts.links,
             clock: parts.clock,
             time: parts.time,
@@ -225,6 +228,7 @@ impl Inner {
 
         let tasks = vec![
             spawn(self.clone().run_bootstrap(bootstrap)),
+            spawn(self.clone().migrate()),
             spawn(self.clone().watch_map()),
             spawn(self.clone().fetch_newer_maps()),
             spawn(self.clone().send_heartbeats()),

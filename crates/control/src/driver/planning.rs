@@ -54,7 +54,8 @@ impl Inner {
                 continue;
             }
 
-            if map.is_founded() {
+            // A map from before the migration is left alone, because no replica runs with it.
+            if map.is_migrated() {
                 let mut view = self.detector.lock().view(now);
                 // These are the nodes whose wall clocks are wrong.
                 view.off = self.compared.lock().off();
@@ -66,7 +67,7 @@ impl Inner {
                     let step = self.next_voters(&mut departed, now);
                     voter_change = step.map(|step| tokio::spawn(self.clone().change_voters(step)));
                 }
-            } else {
+            } else if !map.is_founded() {
                 self.change_map(self.first_changes()).await;
             }
 

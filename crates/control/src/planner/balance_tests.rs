@@ -72,7 +72,6 @@ fn a_node_whose_clock_is_wrong_leads_nothing() {
 /// Returns three nodes with three namespaces of one group each, and a namespace that `C` does not lead.
 fn three_namespaces() -> (Case, u16) {
     let mut case = Case::with_shards(&[A, B, C], 1);
-    (case.map.finalized, case.map.finalizing) = (4, 4);
     for namespace in 1..3 {
         let (row, group) =
             (case.map.namespaces[&0].clone(), case.map.groups.values().next().unwrap().clone());

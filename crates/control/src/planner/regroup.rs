@@ -11,7 +11,6 @@ use crate::decisions::{Action, Decision};
 use crate::map::{GroupRow, LeaderChange, NodeState, ShardId};
 use crate::placement::even_groups;
 use kvorum_catalog::ShardRange;
-use kvorum_catalog::version::Feature;
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
 
@@ -40,10 +39,6 @@ impl<'a> Round<'a> {
         decisions: &[&Decision],
         progress: &BTreeMap<ShardId, ShardProgress>,
     ) {
-        if !Feature::ReplicaGroups.is_in(self.map.cluster_version()) {
-            return;
-        }
-
         let mut stay_sealed: Vec<ShardId> = Vec::new();
         let mut regroupings = self.regroupings();
         regroupings.extend(decisions.iter().filter_map(|decision| self.decided_regrouping(decision)));
@@ -52,7 +47,7 @@ impl<'a> Round<'a> {
             regrouping.old.iter().all(|(shard, row)| !self.needs_split_for_repair(*shard, row))
         });
         regroupings.extend(self.map.groups.iter().filter_map(|(&first, row)| {
-            let new = parts_for_repair(self.map, self.view, first, row)?;
+            let new = parts_for_repair(self.view, first, row)?;
             Some(Regrouping { old: vec![(first, row)], new })
         }));
 
@@ -170,7 +165,7 @@ impl<'a> Round<'a> {
     }
 
     pub(super) fn needs_split_for_repair(&self, shard: ShardId, row: &GroupRow) -> bool {
-        parts_for_repair(self.map, self.view, shard, row).is_some()
+        parts_for_repair(self.view, shard, row).is_some()
     }
 
     /// Returns whether a group may take part in a split or merge. It must have a leader and all its members in good

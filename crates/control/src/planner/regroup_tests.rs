@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     fn with_groups(shards: u16, groups: u16) -> Cluster {
-        Cluster::new(&[4; 3], settings(shards, Some(groups)))
+        Cluster::new(&[6; 3], settings(shards, Some(groups)))
     }
 
     fn set_groups(&mut self, groups: Option<u16>) {
@@ -195,7 +195,7 @@ fn every_number_of_groups_is_reached_from_every_other() {
         let mut cluster = Cluster::with_groups(6, from);
         cluster.set_groups(Some(to));
         cluster.run(1);
-        assert_eq!(sizes(&cluster.map), sizes(&found(&[4], settings(6, Some(to)))), "{from} to {to}");
+        assert_eq!(sizes(&cluster.map), sizes(&found(&[6], settings(6, Some(to)))), "{from} to {to}");
     }
 }
 
@@ -203,7 +203,7 @@ fn every_number_of_groups_is_reached_from_every_other() {
 fn groups_on_different_nodes_follow_the_members_of_the_first_before_they_merge() {
     for replication in [3, 2, 1] {
         let settings = NamespaceSettings { replication: Some(replication), ..settings(8, Some(8)) };
-        let mut cluster = Cluster::new(&[4; 5], settings);
+        let mut cluster = Cluster::new(&[6; 5], settings);
         let members =
             |map: &Map| map.groups.values().map(|row| row.members().clone()).collect::<Vec<Members>>();
         let before = members(&cluster.map);
@@ -221,13 +221,16 @@ fn groups_on_different_nodes_follow_the_members_of_the_first_before_they_merge()
 }
 
 #[test]
-fn an_upgraded_namespace_is_merged_after_finalizing() {
-    let mut cluster = Cluster::new(&[3; 3], settings(4, None));
-    cluster.assert_settled();
-    assert_eq!(sizes(&cluster.map), [1; 4]);
-    done(&mut cluster.map, &Change::Finalize { to: 4, nodes: vec![A, B, C] });
+fn a_namespace_of_release_0_2_is_merged_after_the_migration() {
+    let mut cluster = Cluster::with_groups(4, 4);
+    let mut migrated = found(&[3; 3], settings(4, None));
+    done(&mut migrated, &Change::Finalize { to: 6, nodes: vec![A, B, C] });
+    done(&mut migrated, &Change::Finalized { to: 6 });
+    assert_eq!(sizes(&migrated), [1; 4]);
+
+    cluster.map.namespaces = migrated.namespaces;
     cluster.run(1);
-    assert_eq!((cluster.map.cluster_version(), sizes(&cluster.map)), (4, vec![4]));
+    assert_eq!(sizes(&cluster.map), [4]);
     cluster.assert_settled();
 }
 

@@ -2,23 +2,16 @@
 //! which the usual repair copies it.
 
 use crate::detector::View;
-use crate::map::{GroupRow, Map};
-use kvorum_catalog::version::Feature;
+use crate::map::GroupRow;
 use kvorum_catalog::{ShardId, ShardRange, has_test_mutation};
 
 /// Returns the parts into which a group must be split before it can be repaired. That is needed only if all its
 /// replicas are damaged, but in different shards: each part then has at most one damaged shard, and is repaired
 /// separately.
-pub(super) fn parts_for_repair(
-    map: &Map,
-    view: &View,
-    first: ShardId,
-    row: &GroupRow,
-) -> Option<Vec<ShardRange>> {
+pub(super) fn parts_for_repair(view: &View, first: ShardId, row: &GroupRow) -> Option<Vec<ShardRange>> {
     let group = row.range(first);
     let members = row.members().as_slice();
     if !members.iter().all(|store| view.is_damaged(first, *store))
-        || !Feature::ReplicaGroups.is_in(map.cluster_version())
         || has_test_mutation!("repair-only-whole-groups")
     {
         return None;

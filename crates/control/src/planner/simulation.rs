@@ -76,7 +76,13 @@ fn node(name: String) -> Node {
 }
 
 fn info(name: &str) -> NodeInfo {
-    NodeInfo { name: name.to_owned(), peer: format!("{name}:1"), ..NodeInfo::default() }
+    NodeInfo {
+        name: name.to_owned(),
+        peer: format!("{name}:1"),
+        protocol: 6,
+        founding_version: 6,
+        ..NodeInfo::default()
+    }
 }
 
 impl World {
@@ -90,8 +96,9 @@ impl World {
         let count = random.u64(1..=5);
         let nodes: BTreeMap<StoreId, Node> =
             (1..=count).map(|n| (StoreId(n), node(format!("n{n}")))).collect();
+        let shards = random.u16(1..=6);
         let settings =
-            NamespaceSettings { shards: random.u16(1..=6), ..NamespaceSettings::new(Mode::Strong) };
+            NamespaceSettings { shards, groups: Some(shards), ..NamespaceSettings::new(Mode::Strong) };
         let namespace = NamespaceRow { name: "0".into(), settings, active: true, dropped: false };
         let found = Change::Found {
             cluster: ClusterId(1),

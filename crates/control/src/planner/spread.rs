@@ -100,7 +100,8 @@ impl<'a> Spread<'a> {
         self.shard_bytes.get(&shard.namespace).map_or(1, weight)
     }
 
-    /// Returns the size of a replica of the group in bytes. Release 0.3.0 reports only the mean size of large shards.
+    /// Returns the size of a replica of the group in bytes. Until its leader has reported the load, this is estimated
+    /// from the mean size of the namespace's shards.
     pub(super) fn bytes_of(&self, shard: ShardId) -> u64 {
         let Some(row) = self.map.groups.get(&shard) else { return 0 };
         let mib: u64 = row.range(shard).iter().filter_map(|shard| self.shard_mib.get(&shard)).sum();

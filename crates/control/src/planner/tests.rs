@@ -29,7 +29,7 @@ pub(super) struct Case {
 }
 
 pub(super) fn info(store: StoreId) -> NodeInfo {
-    NodeInfo { name: store.to_string(), peer: format!("{store}:1"), ..NodeInfo::default() }
+    crate::regroup_tests::info(store, crate::MIGRATED_VERSION)
 }
 
 impl Case {
@@ -38,7 +38,8 @@ impl Case {
     }
 
     pub(super) fn with_shards(nodes: &[StoreId], shards: u16) -> Case {
-        let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
+        let settings =
+            NamespaceSettings { shards, groups: Some(shards), ..NamespaceSettings::new(Mode::Strong) };
         let namespace = NamespaceRow { name: "0".into(), settings, active: true, dropped: false };
         let mut map = Map::default();
         let nodes = nodes.iter().map(|store| (*store, info(*store))).collect();

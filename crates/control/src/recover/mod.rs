@@ -1,7 +1,6 @@
 //! Disaster recovery: makes the surviving nodes the cluster after a majority was lost for good.
 //!
-//! Every step can be repeated, so an interrupted recovery is finished by running it again. It
-//! writes only log entries that earlier releases understand.
+//! Every step can be repeated, so an interrupted recovery is finished by running it again.
 
 mod plan;
 mod take_over;
@@ -20,7 +19,6 @@ use kvorum_catalog::link::Link;
 use kvorum_catalog::reach;
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,7 +36,7 @@ impl Control {
     /// # Errors
     /// [`ControlError::Refused`] if a node in `lost` is running, or any other node is not running.
     pub fn plan_recovery(&self, lost: &[String]) -> Result<Recovery, ControlError> {
-        let map = self.map();
+        let map = self.0.map();
         let view = self.view();
         let survivors = self.survivors(lost)?;
         Ok(Recovery::of(&map, &view, &survivors, self.0.needs_take_over(&survivors)))
@@ -54,15 +52,18 @@ impl Control {
             let survivors = self.survivors(lost)?;
             let recovery = self.plan_recovery(lost)?;
             // Resolve the names now. Once the control plane works again, empty replacement nodes can take them.
-            let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.map().named(name)).collect();
+            let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.0.map().named(name)).collect();
 
             // A control plane that has lost its majority needs a leader before anything can be proposed.
             if recovery.control_plane {
                 self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
             }
 
+            // The data of an earlier release can be migrated only now. Its replicas are not open before that.
+            self.0.await_migrated_map().await?;
+
             for _ in 0..ROUNDS_MAX {
-                let version = self.map().version;
+                let version = self.0.map().version;
                 let changes = self.next_recovery_changes(&survivors, &lost);
                 if changes.is_empty() {
                     return Ok(recovery);
@@ -84,7 +85,7 @@ impl Control {
 
     /// Returns the nodes that remain without those named in `lost`, or the reason why they cannot be recovered.
     fn survivors(&self, lost: &[String]) -> Result<BTreeSet<StoreId>, ControlError> {
-        let survivors = plan::survivors(&self.map(), &self.view(), lost).map_err(ControlError::Refused)?;
+        let survivors = plan::survivors(&self.0.map(), &self.view(), lost).map_err(ControlError::Refused)?;
         if self.is_diverged() && survivors.len() > 1 {
             let text = "this node has diverged from the others, so it can only be recovered as the sole survivor: stop all other nodes and name them";
             return Err(ControlError::Refused(text.to_owned()));
@@ -97,17 +98,14 @@ impl Control {
     /// groups that have lost their majority get new members, which are chosen from the survivors.
     fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[StoreId]) -> Vec<Change> {
         reach!("recover/changes-planned");
-        let map = self.map();
+        let map = self.0.map();
         let view = self.view();
 
-        // Cancel the decommissioning of survivors. Release 0.3.0 does not know that change, so an older cluster gets it
-        // only if all survivors are leaving: the map refuses to remove its last staying node.
+        // Cancel the decommissioning of survivors, because the map refuses to remove its last staying node.
         let leaving = survivors.iter().copied().filter(|store| map.is_leaving(*store));
-        let can_cancel = Feature::CancelledRemovals.is_in(map.cluster_version())
-            || leaving.clone().count() == survivors.len();
         let mut changes: Vec<Change> = Vec::new();
         for store in leaving {
-            if can_cancel && !has_test_mutation!("recovery-keeps-removals") {
+            if !has_test_mutation!("recovery-keeps-removals") {
                 changes.push(Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
             }
         }

@@ -22,8 +22,7 @@ pub(super) const ZONE: Setting = Setting {
     name: "zone",
     value: "NAME",
     default: "",
-    help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones; available\n\
-           namespaces need cluster version 5 for that.",
+    help: "Failure domain of this node, such as a rack or an availability zone. Replicas and voters are spread over the zones.",
     set: |settings, text| optional(text, node_name).map(|zone| settings.zone = zone),
     get: |settings| settings.zone.clone().unwrap_or_default(),
     quoted: true,

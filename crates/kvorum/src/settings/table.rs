@@ -463,7 +463,7 @@ pub(crate) const TABLE: &[Setting] = &[
         value: "N",
         default: "16",
         help: "Number of numbered databases, from 16 to 256. The node creates the missing ones, in a cluster for all nodes, within the limit of\n\
-               24,576 shards in total. A lower value removes none. More than 16 need cluster version 5 or later.",
+               24,576 shards in total. A lower value removes none.",
         set: |settings, text| {
             count(text, STRONG_NAMESPACES.into(), DATABASES_MAX.into())
                 .map(|count| settings.databases = count)
@@ -487,8 +487,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "initial_version",
         value: "N",
         default: "7",
-        help: "Cluster version of a cluster or standalone node that starts without data. To be able to go back to an older release, choose 6 for\n\
-               0.5.0, 5 for 0.4.0, 4 for 0.3.0, or 3 for 0.2.0.",
+        help: "Cluster version of a cluster or standalone node that starts without data. To be able to go back to release 0.5.0, choose 6.\n\
+               A lower version is accepted only for a data directory that exists already.",
         set: |settings, text| {
             count(text, OLDEST.into(), NEWEST.into()).map(|version| settings.initial_version = version)
         },

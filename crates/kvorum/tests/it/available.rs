@@ -139,23 +139,23 @@ fn a_node_that_is_removed_while_another_is_replaced_takes_no_key_with_it() {
     assert_has_all(&nodes[2], "carts", key_count());
 }
 
-/// Regression test: available namespaces ignored zones, so the loss of one left many keys without a quorum, and no
-/// problem had warned of that.
+/// Regression test: available namespaces ignored zones, so the loss of one left many keys without a quorum.
 #[test]
-fn all_keys_survive_the_loss_of_a_zone_once_the_upgrade_is_finalized() {
+fn all_keys_survive_the_loss_of_a_zone_once_the_nodes_have_zones() {
     const FEW: usize = 1000;
     let cluster = Cluster::new(6);
+    let nodes = cluster.start_all();
+    fill(&nodes[0], "carts", FEW);
+    wait_healthy(&nodes);
+    nodes.into_iter().for_each(Node::kill);
+
+    // The map gets the zones in the same way when a cluster of release 0.3.0 has been migrated.
     let start = |number: usize| {
         let zone = ["a", "b", "c"][number / 2];
-        cluster.start_with(number, &["--peers", &cluster.list(), "--zone", zone, "--initial-version", "4"])
+        cluster.start_with(number, &["--peers", &cluster.list(), "--zone", zone])
     };
     let mut nodes: Vec<Node> = (0..6).map(start).collect();
     wait_formed(&nodes);
-    fill(&nodes[0], "carts", FEW);
-    until("the risk is reported", || {
-        kvorum(&nodes[0], "cluster status").is_ok_and(|text| text.contains("keys of `carts`"))
-    });
-    until("the upgrade is finalized", || kvorum(&nodes[0], "cluster upgrade --finalize").is_ok());
     wait_healthy(&nodes);
     nodes.split_off(4).into_iter().for_each(Node::kill);
     assert_has_all(&nodes[0], "carts", FEW);

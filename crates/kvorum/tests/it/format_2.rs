@@ -6,21 +6,20 @@
 //! left out.
 
 use crate::backup::{restore, succeeded};
-use crate::process::{Node, Reply, run};
+use crate::process::{Client, Node, Reply, run};
+use crate::recorded::Release;
 use crate::released::call_with_retry;
 use kvorum_testkit::copy_directory;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
 const SEGMENT_BYTES: u64 = 4 << 20;
 
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-2").join(name)
-}
+pub(crate) const RELEASE: Release = Release { name: "format-2", network: "127.91.8" };
 
 fn unpack(name: &str, data: &Path) {
-    unpack_from(&fixture(name), data);
+    unpack_from(&RELEASE.fixture(name), data);
 }
 
 /// Copies a store, restores the zeros at the end of its log files, and checks it.
@@ -40,9 +39,8 @@ fn check(data: &Path) -> std::process::Output {
     run(Command::new(env!("CARGO_BIN_EXE_kvorum")).arg("check").arg(data))
 }
 
-fn has_everything(node: &Node) {
-    let mut client = node.connect();
-    let mut call = |command: &str| call_with_retry(&mut client, &command.split(' ').collect::<Vec<_>>());
+pub(crate) fn has_everything(client: &mut Client) {
+    let mut call = |command: &str| call_with_retry(client, &command.split(' ').collect::<Vec<_>>());
     let all = |prefix: &str, from| {
         Reply::Array((from..250).map(|number| Reply::bulk(&format!("{prefix}{number}"))).collect())
     };
@@ -71,10 +69,10 @@ fn a_standalone_node_and_its_backup_open() {
     let dir = TempDir::new().expect("a directory");
     let (data, restored) = (dir.path().join("data"), dir.path().join("restored"));
     unpack("node", &data);
-    succeeded(&restore(&fixture("backup"), &restored));
+    succeeded(&restore(&RELEASE.fixture("backup"), &restored));
     for data in [&data, &data, &restored] {
         let node = Node::start(data, &["--memory", "16MiB"]);
-        has_everything(&node);
+        has_everything(&mut node.connect());
         node.kill();
     }
 }
@@ -82,11 +80,9 @@ fn a_standalone_node_and_its_backup_open() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn a_cluster_opens() {
-    // The addresses are stored in the cluster's map, so two runs of this test must take turns.
-    let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-format-2-cluster.lock"));
-    turn.as_ref().expect("a file").lock().expect("its turn");
+    let _turn = RELEASE.take_turn("cluster");
     let dir = TempDir::new().expect("a directory");
-    let peers = [1, 2, 3].map(|number| format!("n{number}=127.91.8.{number}:7379")).join(",");
+    let peers = [1, 2, 3].map(|number| format!("n{number}={}", RELEASE.peer_address(number))).join(",");
     let start = |name: &str| {
         let data = dir.path().join(name);
         unpack(name, &data);
@@ -97,7 +93,9 @@ fn a_cluster_opens() {
             .map(|name| scope.spawn(move || start(name)))
             .map(|start| start.join().expect("a node"))
     });
-    nodes.iter().for_each(has_everything);
+    for node in &nodes {
+        has_everything(&mut node.connect());
+    }
 }
 
 /// `kvorum check` names the trees (column families) in which old versions hide newer ones or cancelled writes

@@ -1,6 +1,6 @@
 //! The log: its two formats, and the page that explains its events.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply, command, command_that_logs, http, run};
 use crate::tidy::{root, sources};
 use kvorum_testkit::until;
@@ -116,13 +116,15 @@ fn a_node_of_a_cluster_logs_its_name_and_those_of_others() {
         Logging::start(&mut command_that_logs(
             "info",
             &cluster.data(number),
-            // At this version each shard is a replica group, so that both nodes come to lead some.
-            &["--name", &name, "--peers", &list, "--initial-version", "3"],
+            &["--name", &name, "--peers", &list],
         ))
     };
     let (mut first, mut second) = (start(0), start(1));
     let connected = first.until("peer_connected");
     assert_eq!((&connected["node"], &connected["peer"]), (&Value::from("n0"), &Value::from("n1")));
+    // With two replica groups, both nodes come to lead one.
+    let mut client = first.connect();
+    assert_eq!(call_with_retry(&mut client, &["NAMESPACE", "SET", "0", "groups", "2"]), Reply::ok());
     assert!(second.until("leader_changed")["shard"].as_str().unwrap().starts_with("0/"));
     drop(second);
     assert_eq!(first.until("peer_lost")["peer"], "n1");

@@ -24,6 +24,7 @@ mod health;
 mod kill;
 mod log;
 mod log_directory;
+mod migration;
 mod namespaces;
 mod old_map;
 mod openssl_files;

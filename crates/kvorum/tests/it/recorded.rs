@@ -20,8 +20,6 @@ use std::time::Duration;
 /// A release that has a directory in `tests/fixtures`.
 pub(crate) struct Release {
     pub(crate) name: &'static str,
-    /// The cluster version of its data.
-    pub(crate) version: u16,
     /// The first three bytes of the addresses of its nodes.
     pub(crate) network: &'static str,
 }
@@ -45,22 +43,32 @@ impl Release {
         turn
     }
 
+    pub(crate) fn peer_address(&self, number: u64) -> SocketAddr {
+        format!("{}.{number}:7379", self.network).parse().expect("an address")
+    }
+
+    /// Returns the settings of one of the three members of its cluster.
+    pub(crate) fn cluster_settings(&self, number: u64) -> ClusterSettings {
+        let peers = [1, 2, 3].map(|peer| (format!("n{peer}"), self.peer_address(peer).to_string()));
+        let listener = PeerListener::bind(self.peer_address(number)).expect("a port");
+
+        let mut cluster = ClusterSettings::new(&format!("n{number}"), listener);
+        cluster.bootstrap = Bootstrap::Peers(peers.to_vec());
+        cluster
+    }
+
     /// Starts a copy of the cluster in `dir`, and waits until it is ready.
     pub(crate) fn start_cluster(&self, dir: &Path) -> [Running; 3] {
         let clock = self.clock();
-        let peers = [1, 2, 3].map(|number| (format!("n{number}"), format!("{}.{number}:7379", self.network)));
-        let start = |(name, address): &(String, String)| {
-            unpack_from(&self.fixture(name), &dir.join(name));
-            let listener = PeerListener::bind(address.parse().expect("an address")).expect("a port");
-            let mut cluster = ClusterSettings::new(name, listener);
-            cluster.bootstrap = Bootstrap::Peers(peers.to_vec());
-            Running::start(&dir.join(name), &clock, Some(cluster))
+        let start = |number| {
+            let name = format!("n{number}");
+            unpack_from(&self.fixture(&name), &dir.join(&name));
+            Running::start(&dir.join(name), &clock, Some(self.cluster_settings(number)))
         };
         // Opening a node waits for the others.
         let nodes = std::thread::scope(|scope| {
-            peers
-                .each_ref()
-                .map(|peer| scope.spawn(move || start(peer)))
+            [1, 2, 3]
+                .map(|number| scope.spawn(move || start(number)))
                 .map(|start| start.join().expect("a node"))
         });
         until("all nodes are ready", || {
@@ -107,21 +115,24 @@ impl Running {
         clock: &Arc<PastClock>,
         cluster: Option<ClusterSettings>,
     ) -> Running {
-        let mut server = ServerSettings::default();
-        (server.resp, server.http, server.threads) = (resp, None, 1);
-        let bound = Server::bind(&server).expect("a port");
         let (mut settings, mut parts) = (NodeSettings::new(data), NodeParts::real().expect("a seed"));
         (settings.memory_bytes, settings.cluster) = (16 << 20, cluster);
         parts.storage.clock = Arc::clone(clock) as Arc<dyn Clock>;
-        let node = Node::open_with(settings, parts).expect("a node");
+        Running::serve(resp, Node::open_with(settings, parts).expect("a node"))
+    }
+
+    pub(crate) fn serve(resp: SocketAddr, node: Node) -> Running {
+        let mut server = ServerSettings::default();
+        (server.resp, server.http, server.threads) = (resp, None, 1);
+        let bound = Server::bind(&server).expect("a port");
         let (resp, shutdown, served) = (bound.resp_address(), bound.shutdown_handle(), node.clone());
         let serving = Some(std::thread::spawn(move || bound.run(served).expect("a server")));
         Running { node, resp, shutdown, serving }
     }
 
     /// Finalizes the upgrade, and waits until it is complete.
-    pub(crate) fn finalize(&self, from: &Release) {
-        assert_eq!(self.node.upgrade().version, from.version, "opening a store leaves its version alone");
+    pub(crate) fn finalize(&self) {
+        assert_eq!(self.node.upgrade().version, 6, "release 0.5.0 can still open the store");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         until("the upgrade is finalized", || {
             runtime.block_on(self.node.finalize_upgrade()).is_ok_and(|state| state.version == version::NEWEST)

@@ -9,23 +9,27 @@ use crate::recorded::{
 };
 use tempfile::TempDir;
 
-const RELEASE: Release = Release { name: "0.3.0", version: 4, network: "127.91.9" };
+pub(crate) const RELEASE: Release = Release { name: "0.3.0", network: "127.91.9" };
+
+/// New cursors differ from the recorded ones, because they stay valid if the node founds a cluster.
+fn assert_node_is_whole(running: &Running) {
+    assert_adapted_replies(
+        &mut Client::connect(running.resp),
+        &RELEASE.fixture("node.tsv"),
+        with_recorded_cursors,
+    );
+}
 
 #[test]
 fn a_standalone_node_opens_before_and_after_finalizing() {
     let (dir, clock) = (TempDir::new().expect("a directory"), RELEASE.clock());
     unpack_from(&RELEASE.fixture("node"), dir.path());
     let running = Running::start(dir.path(), &clock, None);
-    assert_replies(&mut Client::connect(running.resp), &RELEASE.fixture("node.tsv"));
-    running.finalize(&RELEASE);
+    assert_node_is_whole(&running);
+    running.finalize();
     drop(running);
     let running = Running::start(dir.path(), &clock, None);
-    // From now on, cursors have the form that stays valid if the node founds a cluster.
-    assert_adapted_replies(
-        &mut Client::connect(running.resp),
-        &RELEASE.fixture("node.tsv"),
-        with_recorded_cursors,
-    );
+    assert_node_is_whole(&running);
     assert_writes_work(&mut Client::connect(running.resp));
 }
 
@@ -38,7 +42,7 @@ fn a_cluster_opens_before_and_after_finalizing() {
     nodes
         .iter()
         .for_each(|node| assert_replies(&mut Client::connect(node.resp), &RELEASE.fixture("cluster.tsv")));
-    nodes[0].finalize(&RELEASE);
+    nodes[0].finalize();
     assert_replies(&mut Client::connect(nodes[1].resp), &RELEASE.fixture("cluster.tsv"));
     assert_writes_work(&mut Client::connect(nodes[2].resp));
     let groups = nodes[0].node.cluster_status().expect("a cluster").groups;
@@ -52,5 +56,5 @@ fn a_backup_of_the_cluster_is_restored() {
     succeeded(&restore(&RELEASE.fixture("backup"), &data));
     let running = Running::start(&data, &RELEASE.clock(), None);
     assert_replies(&mut Client::connect(running.resp), &RELEASE.fixture("backup.tsv"));
-    running.finalize(&RELEASE);
+    running.finalize();
 }

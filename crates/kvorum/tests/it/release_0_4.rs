@@ -9,18 +9,18 @@ use kvorum_testkit::until;
 use std::fs::File;
 use tempfile::TempDir;
 
-const RELEASE: Release = Release { name: "0.4.0", version: 5, network: "127.91.10" };
+pub(crate) const RELEASE: Release = Release { name: "0.4.0", network: "127.91.10" };
 
 fn assert_recorded(running: &Running, list: &str) {
     assert_replies(&mut Client::connect(running.resp), &RELEASE.fixture(list));
 }
 
-/// Release 0.4.0 would delete the pages of a Bloom filter as garbage.
-fn assert_new_types_are_refused(running: &Running) {
+/// These need cluster version 6, which the first start has recorded.
+fn assert_new_types_work(running: &Running) {
     let mut client = Client::connect(running.resp);
-    for command in ["JSON.SET new $ 1", "BF.ADD new a", "EVAL return(redis.call('BF.ADD',KEYS[1],1)) 1 new"] {
-        assert!(text(&call(&mut client, command)).contains("needs cluster version 6"), "{command}");
-    }
+    assert_eq!(call(&mut client, "JSON.SET document $ 1"), Reply::ok());
+    assert_eq!(call(&mut client, "BF.ADD filter a"), Reply::Integer(1));
+    assert_eq!(call(&mut client, "DEL document filter"), Reply::Integer(2));
 }
 
 fn assert_writes_reach_the_standby(running: &Running) {
@@ -42,8 +42,8 @@ fn a_standalone_node_opens_before_and_after_finalizing() {
 
     let running = Running::start(dir.path(), &clock, None);
     assert_recorded(&running, "node.tsv");
-    assert_new_types_are_refused(&running);
-    running.finalize(&RELEASE);
+    assert_new_types_work(&running);
+    running.finalize();
     drop(running);
 
     let running = Running::start(dir.path(), &clock, None);
@@ -59,10 +59,10 @@ fn a_cluster_opens_before_and_after_finalizing() {
     let nodes = RELEASE.start_cluster(dir.path());
     for node in &nodes {
         assert_recorded(node, "cluster.tsv");
-        assert_new_types_are_refused(node);
+        assert_new_types_work(node);
     }
 
-    nodes[0].finalize(&RELEASE);
+    nodes[0].finalize();
     assert_recorded(&nodes[1], "cluster.tsv");
     assert_writes_reach_the_standby(&nodes[2]);
 }
@@ -79,7 +79,7 @@ fn an_encrypted_backup_of_the_cluster_is_restored() {
 
     let running = Running::start(&data, &RELEASE.clock(), None);
     assert_recorded(&running, "backup.tsv");
-    running.finalize(&RELEASE);
+    running.finalize();
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_standby_in_another_region_catches_up_and_takes_over() {
     until("west catches up", || text(&call(&mut west, "LRANGE orders 0 -1")) == "[copied followed missed]");
 
     // The regions are finalized one after the other.
-    nodes[1].finalize(&RELEASE);
+    nodes[1].finalize();
     until("the roles are switched", || call(&mut east, "STANDBY SWITCH") == Reply::ok());
     assert_eq!(call(&mut west, "RPUSH orders switched"), Reply::Integer(4));
     until("east follows", || call(&mut east, "LINDEX orders 3") == Reply::bulk("switched"));

@@ -9,8 +9,8 @@ use kvorum_testkit::until;
 use std::fs::File;
 use tempfile::TempDir;
 
-const FINALIZED: Release = Release { name: "0.5.0", version: 6, network: "127.91.11" };
-const UNFINALIZED: Release = Release { name: "0.5.0-unfinalized", version: 5, network: "127.91.12" };
+const FINALIZED: Release = Release { name: "0.5.0", network: "127.91.11" };
+pub(crate) const UNFINALIZED: Release = Release { name: "0.5.0-unfinalized", network: "127.91.12" };
 
 fn assert_recorded(release: &Release, running: &Running, list: &str) {
     assert_replies(&mut Client::connect(running.resp), &release.fixture(list));
@@ -25,7 +25,7 @@ fn a_standalone_node_opens_before_and_after_finalizing() {
 
         let running = Running::start(dir.path(), &clock, None);
         assert_recorded(&release, &running, "node.tsv");
-        running.finalize(&release);
+        running.finalize();
         drop(running);
 
         let running = Running::start(dir.path(), &clock, None);
@@ -45,7 +45,7 @@ fn a_cluster_opens_before_and_after_finalizing() {
             assert_recorded(&release, node, "cluster.tsv");
         }
 
-        nodes[0].finalize(&release);
+        nodes[0].finalize();
         assert_recorded(&release, &nodes[1], "cluster.tsv");
         assert_writes_work(&mut Client::connect(nodes[2].resp));
     }
@@ -63,7 +63,7 @@ fn a_backup_of_the_cluster_is_restored() {
 
         let running = Running::start(&data, &release.clock(), None);
         assert_recorded(&release, &running, "backup.tsv");
-        running.finalize(&release);
+        running.finalize();
     }
 }
 
@@ -84,7 +84,7 @@ fn the_standby_of_a_cluster_catches_up_and_takes_over() {
     assert_recorded(&FINALIZED, &west, "west.tsv");
 
     // The regions are finalized one after the other.
-    west.finalize(&FINALIZED);
+    west.finalize();
     until("the roles are switched", || call_at(&east, "STANDBY CLUSTER SWITCH") == Reply::ok());
     let mut primary = Client::connect(west.resp);
     assert_eq!(call(&mut primary, "RPUSH orders switched"), Reply::Integer(4));

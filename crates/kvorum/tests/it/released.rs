@@ -8,17 +8,11 @@
 
 use crate::backup::{restore, succeeded};
 use crate::process::{Client, Node, Reply};
-use kvorum_testkit::copy_directory;
-use std::path::{Path, PathBuf};
+use crate::recorded::Release;
+use kvorum_testkit::{copy_directory, until_some};
 use tempfile::TempDir;
 
-/// The node addresses that are recorded in the data directories of the released cluster. No other test uses
-/// them.
-const NODES: [&str; 3] = ["127.91.7.1", "127.91.7.2", "127.91.7.3"];
-
-fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released").join(name)
-}
+pub(crate) const RELEASE: Release = Release { name: "released", network: "127.91.7" };
 
 /// Returns the value that is large enough to be stored separately from its key.
 fn large() -> String {
@@ -27,18 +21,18 @@ fn large() -> String {
 
 /// Retries a command until a leader accepts it.
 pub(crate) fn call_with_retry(client: &mut Client, words: &[&str]) -> Reply {
-    loop {
-        match client.call(words) {
-            Reply::Error(text)
-                if ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS"].iter().any(|code| text.starts_with(code)) => {}
-            reply => return reply,
-        }
-    }
+    let is_refusal = |text: &str| {
+        ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "LOADING"].iter().any(|code| text.starts_with(code))
+    };
+    until_some("the command is accepted", || match client.call(words) {
+        Reply::Error(text) if is_refusal(&text) => None,
+        reply => Some(reply),
+    })
 }
 
 /// Asserts that a node has exactly the keys in `list`.
-fn has_all(client: &mut Client, list: &str) {
-    let list = std::fs::read_to_string(fixture(list)).expect("a list");
+pub(crate) fn has_all(client: &mut Client, list: &str) {
+    let list = std::fs::read_to_string(RELEASE.fixture(list)).expect("a list");
     let rows: Vec<Vec<&str>> = list.lines().map(|line| line.split('\t').collect()).collect();
     for namespace in ["0", "7", "15", "entity", "users", "carts"] {
         assert_eq!(client.call(&["SELECT", namespace]), Reply::ok());
@@ -67,7 +61,7 @@ fn assert_writes_work(client: &mut Client) {
 #[test]
 fn the_directory_of_a_standalone_node_opens() {
     let dir = TempDir::new().expect("a folder");
-    copy_directory(&fixture("node"), dir.path());
+    copy_directory(&RELEASE.fixture("node"), dir.path());
     let node = Node::start(dir.path(), &["--memory", "16MiB"]);
     has_all(&mut node.connect(), "node.tsv");
     assert_writes_work(&mut node.connect());
@@ -77,7 +71,7 @@ fn the_directory_of_a_standalone_node_opens() {
 fn a_backup_is_restored() {
     let dir = TempDir::new().expect("a folder");
     let data = dir.path().join("data");
-    succeeded(&restore(&fixture("backup"), &data));
+    succeeded(&restore(&RELEASE.fixture("backup"), &data));
     let node = Node::start(&data, &["--memory", "16MiB"]);
     has_all(&mut node.connect(), "backup.tsv");
     assert_writes_work(&mut node.connect());
@@ -86,14 +80,12 @@ fn a_backup_is_restored() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn the_directories_of_a_cluster_open() {
-    // Concurrent runs of this test on one machine must take turns.
-    let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-released-cluster.lock"));
-    turn.as_ref().expect("a file").lock().expect("its turn");
+    let _turn = RELEASE.take_turn("cluster");
     let dir = TempDir::new().expect("a folder");
-    let peers = [1, 2, 3].map(|number| format!("n{number}={}:7379", NODES[number - 1])).join(",");
+    let peers = [1, 2, 3].map(|number| format!("n{number}={}", RELEASE.peer_address(number))).join(",");
     let start = |number: usize| {
         let (name, data) = (format!("n{number}"), dir.path().join(number.to_string()));
-        copy_directory(&fixture(&name), &data);
+        copy_directory(&RELEASE.fixture(&name), &data);
         Node::start(&data, &["--memory", "16MiB", "--name", &name, "--peers", &peers])
     };
     let nodes: Vec<Node> = std::thread::scope(|scope| {

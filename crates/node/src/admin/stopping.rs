@@ -60,12 +60,8 @@ impl Node {
         }
 
         self.check_could_return(name)?;
-        // A refusal is an error. `false` means that the node may stop, but that the cluster version has no leases yet.
-        let is_reserved = self.nodes().reserve_stop(name).await?;
-        if is_reserved {
-            return Ok(StopPermission { lease_seconds: Some(STOP_LEASE_SECONDS), note: None });
-        }
-        Ok(StopPermission::unreserved("until the upgrade is finalized, another node can get the same answer"))
+        self.nodes().reserve_stop(name).await?;
+        Ok(StopPermission { lease_seconds: Some(STOP_LEASE_SECONDS), note: None })
     }
 
     /// Returns the control plane if `name` is that of this node.

@@ -161,8 +161,8 @@ impl Nodes {
     }
 
     /// Succeeds if the node may stop, like [`Nodes::may_stop`], and also reserves that permission, so that other nodes do
-    /// not get it at the same time. Returns whether it is reserved, which an old cluster version does not support.
-    pub(crate) async fn reserve_stop(&self, name: &str) -> Result<bool> {
+    /// not get it at the same time.
+    pub(crate) async fn reserve_stop(&self, name: &str) -> Result<()> {
         let control = &self.cluster()?.control;
         let store = store_named(&control.map(), name)?;
         let decision = control.request_stop(store).await.map_err(control_error)?;
@@ -172,8 +172,7 @@ impl Nodes {
         }
 
         match decision {
-            StopDecision::Granted => Ok(true),
-            StopDecision::Unreserved => Ok(false),
+            StopDecision::Granted => Ok(()),
             StopDecision::Refused(obstacles) => Err(refusal_to_stop(name, &obstacles)),
         }
     }

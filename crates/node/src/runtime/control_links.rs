@@ -89,7 +89,9 @@ impl Links for ControlLinks {
 }
 
 fn failed(error: CallError) -> LinkError {
+    let is_old_release = error.is_old_release();
     match error {
+        CallError::NotSent(why) if is_old_release => LinkError::OldRelease(why),
         CallError::NotSent(why) => LinkError::NotSent(why),
         CallError::Lost(why) => LinkError::Lost(why),
         CallError::Refused(why) => LinkError::Refused(why),

@@ -45,9 +45,9 @@ impl<A> Inbound<A> {
 }
 
 /// Returns whether traffic on a channel is accepted. A diverged node accepts only that of the control plane, so that the
-/// writes of the other history do not reach its data.
+/// writes of the other history do not reach its data. So does a node that is being migrated.
 fn accepts(cluster: &Cluster, channel: Channel) -> bool {
-    channel == Channel::Control || !cluster.control.is_diverged()
+    channel == Channel::Control || !(cluster.control.is_diverged() || cluster.control.is_migrating())
 }
 
 impl<A: NodeHandler> Handler for Inbound<A> {
@@ -78,7 +78,12 @@ impl<A: NodeHandler> Handler for Inbound<A> {
     fn call(&self, from: StoreId, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let Some(cluster) = self.cluster() else { return refuse("the node is starting") };
         if !accepts(&cluster, channel) {
-            return refuse("the node has diverged from its cluster");
+            let is_diverged = cluster.control.is_diverged();
+            return refuse(if is_diverged {
+                "the node has diverged from its cluster"
+            } else {
+                "the node is starting"
+            });
         }
 
         match channel {

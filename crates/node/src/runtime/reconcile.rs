@@ -5,7 +5,7 @@ use super::group_identity::group_of;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::reach;
 use kvorum_catalog::{Result, ShardId};
-use kvorum_control::{GroupRow, Map, NamespaceRow, Report};
+use kvorum_control::{GroupRow, MIGRATED_VERSION, Map, NamespaceRow, Report};
 use kvorum_execute::LocalStore;
 use kvorum_execute::namespaces::{ReplicationMode, replaces_namesake};
 use kvorum_replica::ReplicaInput;
@@ -61,6 +61,10 @@ impl Cluster {
     /// `apply_map_blocking`: to store namespaces, functions, users, the cluster version or the peers' addresses, to end
     /// standalone mode, or to open, close or remove replicas.
     pub(super) fn follow_map(self: &Arc<Self>) -> bool {
+        if self.control.is_migrating() {
+            return self.control.must_migrate_store();
+        }
+
         // Serialise the calls and read the map under the lock, so that no replica sees an older map after a
         // newer one.
         let _following = self.following.lock();
@@ -109,6 +113,10 @@ impl Cluster {
 
     /// Installs namespaces and opens and closes replicas as the map requires. Blocks.
     pub(super) fn apply_map_blocking(self: &Arc<Self>, local: &LocalStore, map: &Map) -> Result<()> {
+        if self.control.is_migrating() {
+            return self.migrate_store(local);
+        }
+
         reach!("map/being-applied");
         self.write_known_peers(map);
 
@@ -133,6 +141,15 @@ impl Cluster {
         }
 
         self.follow_map();
+        Ok(())
+    }
+
+    /// Records the version of a migrated map in the store, which makes the control plane publish that map. Blocks.
+    fn migrate_store(&self, local: &LocalStore) -> Result<()> {
+        if self.control.must_migrate_store() {
+            local.store_version(MIGRATED_VERSION)?;
+            self.control.store_migrated();
+        }
         Ok(())
     }
 

@@ -11,7 +11,9 @@ use super::{Cluster, event_loop};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Result};
-use kvorum_control::{Bootstrap as ControlBootstrap, Control, ControlParts, NodeInfo, PROTOCOL};
+use kvorum_control::{
+    Bootstrap as ControlBootstrap, Control, ControlParts, MIGRATED_VERSION, NodeInfo, PROTOCOL,
+};
 use kvorum_execute::LocalStore;
 use kvorum_execute::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_leaderless::{Host, LeaderlessService};
@@ -364,7 +366,7 @@ fn control_parts(
         epoch: u32::try_from(local.epoch).ok().and_then(Epoch::new).unwrap_or_default(),
         protocol: PROTOCOL,
         zone: settings.zone.clone(),
-        founding_version: local.founding_version,
+        founding_version: local.founding_version.max(MIGRATED_VERSION),
         ..NodeInfo::default()
     };
 
@@ -382,6 +384,7 @@ fn control_parts(
         sentinel: settings.sentinel.clone(),
         resp_replica: settings.resp_replica.clone(),
         synced_at_open,
+        stored_version: local.version(),
         stress: local.settings.stress,
         eager_planner: local.settings.eager_planner,
         replaces: settings.replaces,

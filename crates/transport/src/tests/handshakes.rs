@@ -100,6 +100,21 @@ fn a_client_of_another_protocol_is_disconnected() {
 }
 
 #[test]
+fn a_node_of_release_0_4_is_told_how_to_upgrade() {
+    use crate::handshake::{Greeting, OLD_RELEASE, Record, examples::hello};
+
+    let mut old = hello();
+    old.identity = identity(9);
+    old.purpose = Purpose::Control;
+    old.secret = false;
+    old.is_old_release = true;
+    let sent = [&Greeting::new(Purpose::Control, false).encode()[..], &Record::Hello(old).encode()].concat();
+
+    let received = answer(&Node::start(1), &sent);
+    assert_eq!(Record::decode(&received[16..]), Ok(Record::Refusal(OLD_RELEASE.into())));
+}
+
+#[test]
 fn a_wrong_secret_opens_no_session_and_no_call() {
     let with = |store, secret: &[u8]| {
         let settings = TransportSettings { secret: Secret::of(secret), ..settings() };

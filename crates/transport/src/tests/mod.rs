@@ -181,12 +181,11 @@ fn run<T>(what: impl Future<Output = T>) -> T {
     runtime().unwrap().block_on(what)
 }
 
-/// Returns the handshake parameters for a fake node, which has no bulk connection, like release 0.4.0.
+/// Returns the handshake parameters for a fake node.
 fn rules(store: u64) -> SessionRules<'static> {
     SessionRules {
         identity: identity(store),
         lanes: LANES,
-        knows_bulk: false,
         secret: None,
         previous_secret: None,
         tls: None,

@@ -101,28 +101,10 @@ fn a_truncated_frame_is_never_delivered() {
     assert!(node.events.try_iter().all(|event| !matches!(event, Event::Message(..))));
 }
 
-#[test]
-fn a_peer_without_a_bulk_connection_gets_its_messages_on_the_control_connection() {
-    let node = Node::start(1);
-    run(async {
-        let mut control = shake(&node, Purpose::Control).await;
-        let _lanes = [shake(&node, Purpose::Data(0)).await, shake(&node, Purpose::Data(1)).await];
-        node.sees(&Event::Reachable(StoreId(9), true));
-        node.transport.send(StoreId(9), Lane::Bulk, Channel::Shard, "a piece".into()).unwrap();
-
-        let mut received = Vec::new();
-        let wanted = frame(b"a piece");
-        while !received.windows(wanted.len()).any(|bytes| bytes == wanted) {
-            let count = control.read_buf(&mut received).await.unwrap();
-            assert_ne!(count, 0, "the session has ended without the message");
-        }
-    });
-}
-
-/// Opens all connections of a session as a fake peer that has a bulk connection, and returns that one apart from the
+/// Opens all connections of a session as a fake peer, and returns the bulk connection apart from the
 /// others.
 async fn shake_with_bulk(with: &Node) -> (Vec<Box<dyn Io>>, Box<dyn Io>) {
-    let rules = SessionRules { knows_bulk: true, ..rules(9) };
+    let rules = rules(9);
     let mut connections = Vec::new();
     for purpose in [Purpose::Control, Purpose::Data(0), Purpose::Data(1), Purpose::Bulk] {
         connections.push(dial(&rules, &with.address, request(purpose)).await.unwrap().io);

@@ -74,7 +74,7 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
         let is_chosen = |problem: &&Value| {
             // `replica_failed` stays listed for an hour. The check of the log reports unexpected failures.
             problem["code"] == "replica_failed"
-                || problem["code"] == "zone_holds_majority" && !can_spread_over_zones(cluster, &members)
+                || problem["code"] == "zone_holds_majority" && !can_spread_over_zones(&members)
         };
         if let Some(problem) = rows(&problems).find(|problem| !is_chosen(problem)) {
             return Err(format!("{} lists {problem}", node.name));
@@ -98,9 +98,9 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Returns whether replicas and voters can be placed so that no zone has a majority.
-fn can_spread_over_zones(cluster: &Cluster, members: &[&Node]) -> bool {
+fn can_spread_over_zones(members: &[&Node]) -> bool {
     let count = |zone| members.iter().filter(|node| node.zone() == zone).count();
-    !cluster.is_below_version(5) && (0..ZONES).all(|zone| count(zone) > 0 && 2 * count(zone) < members.len())
+    (0..ZONES).all(|zone| count(zone) > 0 && 2 * count(zone) < members.len())
 }
 
 fn is_member(name: &Value, members: &[&Node]) -> bool {

@@ -187,8 +187,7 @@ impl<'c> Client<'c> {
     fn judge(&self, error: &str, start: Duration, commands: &[Command]) {
         let expectations = &self.cluster.expectations;
         let is_decisive = expectations.is_decisive_since(start)
-            && !expectations.impaired_since(start).contains(&self.node.number)
-            && !self.cluster.is_below_version(5);
+            && !expectations.impaired_since(start).contains(&self.node.number);
         let (kind, circumstance) = match error {
             _ if self.tolerated.iter().any(|start| error.starts_with(start)) => return,
             _ if error.starts_with("ERR storage: damaged") && expectations.may_reveal_damage(start) => return,

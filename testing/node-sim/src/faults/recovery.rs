@@ -1,6 +1,6 @@
 //! The permanent loss of a majority, and `kvorum cluster recover`.
 
-use super::membership::{request_removal, start_newcomer};
+use super::membership::start_newcomer;
 use super::processes::switch_off;
 use super::targets::{Reservation, view};
 use super::traps::await_notice;
@@ -55,7 +55,7 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     cluster.world.sleep(SILENCE).await;
     let through = rng.pick(&cluster.staying());
     run_recovery(cluster, &mut rng, through, lost).await;
-    if may_leave && !cluster.is_below_version(5) && is_listed(cluster, through, survivors[0]).await {
+    if may_leave && is_listed(cluster, through, survivors[0]).await {
         survivors[0].role.set(Role::Member);
     }
 
@@ -64,11 +64,6 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     }
     for _ in lost {
         start_newcomer(cluster, survivors[survivors.len() - 1]);
-    }
-    // Below cluster version 5, a recovery cancels only the removal of its last survivor. The request is
-    // repeated because it may have been lost.
-    if may_leave && cluster.is_below_version(5) {
-        request_removal(cluster, &mut rng, survivors[0], "").await;
     }
     await_whole(cluster).await;
     let reads: Vec<_> = (0..KEYS).map(|key| words!["GET", format!("recover:{key}")]).collect();

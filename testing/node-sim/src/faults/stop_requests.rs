@@ -30,9 +30,6 @@ impl Lease<'_> {
 }
 
 pub(super) async fn stop_requests(cluster: &Cluster, mut rng: Rng) {
-    if cluster.is_upgrading.get() {
-        return cluster.report.note_miss("the cluster version has no permissions to stop");
-    }
     cluster.world.sleep(NEW_FOR).await;
 
     let mut nodes = targets(cluster, &mut rng).await;

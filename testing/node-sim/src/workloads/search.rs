@@ -11,8 +11,8 @@ const OWNERS: usize = 2;
 const KEYS_PER_OWNER: usize = 12;
 const COLOURS: [&str; 3] = ["red", "green", "blue"];
 
-/// The errors of `FT.CREATE` after another client's, and at a node that has not seen the end of an upgrade yet.
-const TOLERATED: &[&str] = &["Index already exists", "ERR a search index needs cluster version"];
+/// The error of `FT.CREATE` after another client's.
+const TOLERATED: &[&str] = &["Index already exists"];
 
 #[derive(Default)]
 pub(super) struct Searches {
@@ -24,8 +24,8 @@ pub(super) struct Searches {
 impl Searches {
     /// Returns whether the index exists.
     async fn provide_index(&self, client: &mut Client<'_>) -> bool {
-        if self.has_index.get() || client.cluster.is_below_version(6) {
-            return self.has_index.get();
+        if self.has_index.get() {
+            return true;
         }
 
         client.tolerated = TOLERATED;

@@ -74,9 +74,8 @@ fn a_smaller_part_is_split_off_if_no_node_has_room_for_half() {
 
 #[test]
 fn nothing_is_split_if_that_cannot_help_or_is_not_allowed() {
-    let cases: [fn(&mut World); 5] = [
+    let cases: [fn(&mut World); 4] = [
         |world| set(world, NamespaceChange::Groups(Some(1))),
-        |world| (world.map.finalized, world.map.finalizing) = (0, 0),
         // All load is on one shard.
         |world| world.demand.iter_mut().for_each(|(at, demand)| demand.rate = f64::from(at.index == 5)),
         // The nodes are busy with something other than their few commands.

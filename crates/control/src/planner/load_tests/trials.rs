@@ -71,8 +71,6 @@ fn the_obstacle_to_a_split_is_listed_while_the_overload_lasts() {
 fn an_even_load_on_single_shards_needs_more_shards_and_an_uneven_one_does_not() {
     for (other_rate, expected) in [(0.9, Obstacle::FewShards), (0.1, Obstacle::HotShard)] {
         let mut world = World::new(6);
-        world.map.finalized = 6;
-        world.map.finalizing = 6;
         let namespace = world.add_namespace(3, Some(3));
         world.run(60);
 

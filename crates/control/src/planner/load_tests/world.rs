@@ -61,7 +61,7 @@ pub(super) struct World {
 impl World {
     /// Returns a cluster with an unused namespace of 16 shards.
     pub(super) fn new(nodes: u64) -> World {
-        let map = found(&vec![5; nodes as usize], settings(16, None));
+        let map = found(&vec![6; nodes as usize], settings(16, None));
         let mut world = World { map, random: fastrand::Rng::with_seed(1), ..World::default() };
         world.grow(nodes);
         world
@@ -70,7 +70,7 @@ impl World {
     pub(super) fn grow(&mut self, nodes: u64) {
         let all: BTreeSet<StoreId> = (1..=nodes).map(StoreId).collect();
         for &store in &all {
-            self.map.apply(&Change::Join { store, info: info(store, 5), replaces: None }).unwrap();
+            self.map.apply(&Change::Join { store, info: info(store, 6), replaces: None }).unwrap();
             self.view.alive.entry(store).or_insert(self.view.now);
             self.view.hears.insert(store, all.clone());
         }

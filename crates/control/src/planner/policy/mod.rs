@@ -24,7 +24,6 @@ pub(super) use pass::Ready;
 use crate::decisions::Step;
 use crate::detector::View;
 use crate::map::{Map, ShardId};
-use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use pass::{Group, Pass};
 use std::collections::BTreeMap;
@@ -40,10 +39,9 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    /// Returns whether it is time for [`Policy::decide`]. Earlier releases report no load, and cannot apply
-    /// decisions.
+    /// Returns whether it is time for [`Policy::decide`].
     pub(super) fn is_due(&self, map: &Map, now: u64) -> bool {
-        now >= self.due && Feature::ReplicaGroups.is_in(map.cluster_version()) && !map.is_standalone()
+        now >= self.due && !map.is_standalone()
     }
 
     /// Takes in the latest load reports, and applies all rules about load and size. Returns the steps to record in
@@ -89,12 +87,8 @@ impl Policy {
             pass.abandon_if_obsolete(decision);
         }
 
-        // This cluster version also introduced the steps that `place_leaders` and `explain_overloads` store.
-        let has_trials = Feature::PlannerTrials.is_in(map.cluster_version());
-        if has_trials {
-            pass.check_trials(&groups);
-            pass.place_leaders(&groups);
-        }
+        pass.check_trials(&groups);
+        pass.place_leaders(&groups);
         pass.relieve_nodes(&groups);
 
         let are_neighbours = |one: &Group<'_>, next: &Group<'_>| {
@@ -111,9 +105,7 @@ impl Policy {
         }
 
         self.gateways = pass.follow_clients(&groups);
-        if has_trials {
-            pass.explain_overloads(&groups);
-        }
+        pass.explain_overloads(&groups);
         pass.release_holds();
         pass.steps
     }

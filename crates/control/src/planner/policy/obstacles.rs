@@ -6,7 +6,6 @@ use super::splits::Cut;
 use super::streaks::Condition;
 use crate::decisions::{Hold, Step};
 use crate::obstacle::Obstacle;
-use kvorum_catalog::version::Feature;
 
 /// A shard is hot if it has more than this multiple of the mean rate of the other shards of its namespace.
 const HOT_FACTOR: f64 = 2.0;
@@ -51,10 +50,9 @@ impl Pass<'_> {
             }
         }
 
-        // This compares the group's rate with the mean rate of the other shards, without a division. Before the cluster
-        // version that has the advice about shards, every case is reported as a hot shard.
+        // This compares the group's rate with the mean rate of the other shards, without a division.
         let is_hot = group.usage.rate * f64::from(other_shards) > HOT_FACTOR * other_rate;
-        if is_hot || group.shards.count > 1 || !Feature::ShardAdvice.is_in(self.map.cluster_version()) {
+        if is_hot || group.shards.count > 1 {
             return Obstacle::HotShard;
         }
 

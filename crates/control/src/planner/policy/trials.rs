@@ -5,7 +5,6 @@ use super::pass::{Group, Pass, percent};
 use super::streaks::Condition;
 use crate::decisions::{Action, Reason, Step, Trial};
 use kvorum_catalog::ShardRange;
-use kvorum_catalog::version::Feature;
 
 /// The share of the former rate below which the groups count as slower. Less demand looks the same as clients that
 /// wait longer, so it undoes a split too.
@@ -21,9 +20,7 @@ impl Pass<'_> {
         // The slower average still lags if the load has begun only recently.
         let rate = group.usage.steady_rate.max(group.usage.rate) as u64;
         let load_permille = (self.bottleneck(group) * 1000.0) as u64;
-        if Feature::PlannerTrials.is_in(self.map.cluster_version()) {
-            self.steps.push(Step::BeginTrial(Trial { first, count, rate, load_permille }));
-        }
+        self.steps.push(Step::BeginTrial(Trial { first, count, rate, load_permille }));
     }
 
     /// Checks each completed split that is on trial, which means that it is undone unless it has helped. Ends the

@@ -9,6 +9,7 @@ use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::system::Found;
 use kvorum_catalog::users::Users;
+use kvorum_catalog::version::NEWEST;
 use kvorum_control::{Applied, Bootstrap, Change, Control, ControlParts, Map, NamespaceRow, NodeInfo};
 use kvorum_engine::{Parts, Store};
 use kvorum_sync::{Lane, StoreId};
@@ -96,7 +97,12 @@ impl Node {
         let transport =
             Transport::start(TransportSettings::default(), listener, identity.clone(), inbound.clone())
                 .unwrap();
-        let info = NodeInfo { name: self.name.clone(), peer: self.address.clone(), ..NodeInfo::default() };
+        let info = NodeInfo {
+            name: self.name.clone(),
+            peer: self.address.clone(),
+            founding_version: NEWEST,
+            ..NodeInfo::default()
+        };
         let settings = NamespaceSettings::new(Mode::Strong);
         let first = NamespaceRow { name: "0".to_owned(), settings, active: true, dropped: false };
         let control = Control::start(ControlParts {
@@ -104,6 +110,7 @@ impl Node {
             sentinel: String::new(),
             resp_replica: String::new(),
             synced_at_open: store.synced(),
+            stored_version: NEWEST,
             stress: false,
             has_own_data: false,
             eager_planner: false,
