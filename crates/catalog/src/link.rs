@@ -2,7 +2,6 @@
 //! promotion is one change of it, so any node can continue after a crash.
 
 use crate::users::Text;
-use crate::version::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -188,11 +187,6 @@ impl Link {
     /// Returns whether the namespace with this lineage is one of the standbys.
     pub fn has_standby(&self, lineage: u64) -> bool {
         self.standbys.values().any(|known| *known == lineage)
-    }
-
-    /// Returns the feature that the cluster version must include before this link may be stored.
-    pub(crate) fn feature(&self) -> Feature {
-        if self.covers_cluster { Feature::ClusterLinks } else { Feature::Standby }
     }
 
     /// Returns the next revision, with this role.

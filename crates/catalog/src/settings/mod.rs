@@ -297,19 +297,11 @@ impl NamespaceSettings {
     }
 
     /// Returns the feature that the cluster version must include before these settings may be stored. If they need
-    /// several, it is one with the highest version. Returns `None` if every release can store them.
+    /// several, it is one with the highest version. Returns `None` if the previous release can store them too.
     pub fn feature(&self) -> Option<Feature> {
-        // Features are ordered by their version, and `None` is below all. The first four have the same version.
-        self.groups
-            .map(|_| Feature::ReplicaGroups)
-            .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))
-            .or(self.expiry_held_since.map(|_| Feature::HeldExpiry))
-            .or((!self.eviction.is_off()).then_some(Feature::Eviction))
-            .max(self.leader_zone.as_ref().map(|_| Feature::LeaderZone))
-            .max(self.history_bytes_max.map(|_| Feature::HistorySize))
-            .max(self.link.as_deref().map(Link::feature))
-            .max((!self.indexes.is_empty()).then_some(Feature::Search))
-            .max((!self.flushed_indexes.is_empty()).then_some(Feature::FlushedIndexes))
+        // Features are ordered by their version, and `None` is below all.
+        (!self.flushed_indexes.is_empty())
+            .then_some(Feature::FlushedIndexes)
             .max(self.is_copied_cache().then_some(Feature::WholeStandbys))
             .max(self.replication_change.map(|_| Feature::StagedReplication))
     }
@@ -320,15 +312,7 @@ impl NamespaceChange {
     pub fn feature(&self) -> Option<Feature> {
         // No wildcard, so that each new setting needs a decision on whether earlier releases can read it.
         match self {
-            NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
-            NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
-            NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
-            NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
-            NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
-            NamespaceChange::Link(link) => Some(link.feature()),
-            NamespaceChange::Indexes(_) => Some(Feature::Search),
             NamespaceChange::FlushedIndexes(_) => Some(Feature::FlushedIndexes),
-            NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
             | NamespaceChange::Replication(_)
@@ -338,7 +322,15 @@ impl NamespaceChange {
             | NamespaceChange::Read(_)
             | NamespaceChange::Conflicts(_)
             | NamespaceChange::Events(_)
-            | NamespaceChange::BytesMax(_) => None,
+            | NamespaceChange::BytesMax(_)
+            | NamespaceChange::Groups(_)
+            | NamespaceChange::UnorderedPipelines(_)
+            | NamespaceChange::ExpiryHeldSince(_)
+            | NamespaceChange::LeaderZone(_)
+            | NamespaceChange::HistoryBytesMax(_)
+            | NamespaceChange::Link(_)
+            | NamespaceChange::Indexes(_)
+            | NamespaceChange::Eviction(_) => None,
         }
     }
 }

@@ -3,7 +3,6 @@
 
 use super::status::state_word;
 use super::{Cluster, NodeStatus};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Change, ControlError, Map, NodeState, Recovery, StopDecision};
 use kvorum_sync::StoreId;
@@ -93,10 +92,9 @@ impl Nodes {
     /// Lets a leaving node stay. The cluster then gives it replicas again.
     ///
     /// # Errors
-    /// As [`Nodes::drain`]; [`Error::Invalid`] before cluster version 5.
+    /// As [`Nodes::drain`].
     pub async fn cancel_removal(&self, name: &str) -> Result<()> {
         let cluster = self.current_cluster().await?;
-        Feature::CancelledRemovals.check(cluster.control.map().cluster_version())?;
 
         // A node that has never seen its removal would not know that it has missed writes to available namespaces.
         let store = store_named(&cluster.control.map(), name)?;

@@ -255,7 +255,7 @@ fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {
         .iter()
         .map(|[zone, what]| format!("the loss of zone {zone} would stop {what}"))
         .collect();
-    let remedy = "with at least three zones, replicas and voters move by themselves: wait, or add a zone. Available namespaces follow zones from cluster version 5 on";
+    let remedy = "with at least three zones, replicas and voters move by themselves: wait, or add a zone";
     let finding = Finding::new("zone_holds_majority", Severity::Warning, risks.join("; "), remedy);
     (!risks.is_empty()).then(|| finding.log_after(Duration::from_secs(300)))
 }
