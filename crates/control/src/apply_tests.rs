@@ -274,7 +274,6 @@ fn a_draining_node_keeps_its_replicas_and_the_last_node_cannot_leave() {
 #[test]
 fn a_numbered_database_can_be_recreated_unless_it_may_hold_keys() {
     let mut map = three();
-    assert_eq!(map.required_protocol(), 1);
     let anew = |name: &str, also_used| {
         let settings = NamespaceSettings { shards: 1, ..NamespaceSettings::new(Mode::Strong) };
         Change::NewDatabase { name: name.into(), settings, also_used }
@@ -284,7 +283,7 @@ fn a_numbered_database_can_be_recreated_unless_it_may_hold_keys() {
     assert!(map.groups.contains_key(&SHARD));
     assert_eq!(map.apply(&anew("0", true)), Ok(Applied::Namespace(21)));
     assert!(map.namespaces[&0].dropped && map.groups.is_empty());
-    assert_eq!((map.namespace("0"), map.required_protocol()), (Some(21), 2));
+    assert_eq!(map.namespace("0"), Some(21));
     // Recreate the database once more, and check that its first use creates the single shard that its
     // settings ask for.
     assert_eq!(map.apply(&anew("0", false)), Ok(Applied::Namespace(22)));
@@ -293,18 +292,11 @@ fn a_numbered_database_can_be_recreated_unless_it_may_hold_keys() {
     refused(map.apply(&Change::DropNamespace { id: 22 }), "built-in namespace");
 }
 
-// A node of release 0.1.0 drops the `protocol` field from what it passes on. Setting the field must
-// not increase the map's version, because it would not do so on that node.
+/// Earlier releases have logged such entries, which did not increase the map's version.
 #[test]
 fn a_changed_protocol_version_is_recorded_but_reported_as_outdated() {
     let mut map = three();
-    assert_eq!((map.nodes[&A].info.protocol_version(), map.has_earlier_releases()), (1, true));
-    for store in [A, B, C] {
-        let info = NodeInfo { protocol: crate::PROTOCOL, ..map.nodes[&store].info.clone() };
-        assert_eq!(map.apply(&Change::Join { store, info, replaces: None }), Ok(Applied::Outdated));
-    }
-    assert!(!map.has_earlier_releases());
-    let before = NodeInfo { protocol: 0, ..map.nodes[&B].info.clone() };
-    assert_eq!(map.apply(&Change::Join { store: B, info: before, replaces: None }), Ok(Applied::Outdated));
-    assert!(map.has_earlier_releases(), "it was started with the release before");
+    let info = NodeInfo { protocol: 6, ..map.nodes[&A].info.clone() };
+    assert_eq!(map.apply(&Change::Join { store: A, info, replaces: None }), Ok(Applied::Outdated));
+    assert_eq!(map.nodes[&A].info.protocol, 6);
 }

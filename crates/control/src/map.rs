@@ -67,7 +67,7 @@ pub struct NodeInfo {
     /// The last run of the node's process that was registered in the map.
     #[serde(default)]
     pub life: Life,
-    /// The node's protocol version (see `protocol`); 0 for nodes of version 1, which do not announce it.
+    /// The node's protocol version (see `protocol`); 0 for release 0.1.0. The map does not follow later upgrades.
     #[serde(default)]
     pub protocol: u16,
     /// The node's zone; empty if it has none.

@@ -187,10 +187,9 @@ impl Inner {
 
             let map = self.map();
             let changes = changes(&map, &self.readiness_of_running_nodes(&map));
-            if self.leads() && !self.is_diverged() && !changes.is_empty() {
-                if let Err(error) = self.propose(changes).await {
-                    tracing::info!("could not migrate the cluster map yet: {error}");
-                }
+            let is_due = self.leads() && !self.is_diverged() && !changes.is_empty();
+            if is_due && let Err(error) = self.propose(changes).await {
+                tracing::info!("could not migrate the cluster map yet: {error}");
             }
             tokio::time::sleep(CHECK_EVERY).await;
         }

@@ -56,7 +56,7 @@ fn the_version_rises_in_two_steps_and_never_falls() {
     outdated(&map, &Change::Finalized { to: 7 });
     outdated(&map, &Change::Finalize { to: 6, nodes: vec![A, B, C] });
     done(&mut map, &finalize());
-    assert_eq!((map.cluster_version(), map.required_protocol()), (6, 7));
+    assert_eq!((map.cluster_version(), map.finalizing), (6, 7));
     outdated(&map, &Change::Finalized { to: 8 });
     done(&mut map, &Change::Finalized { to: 7 });
     assert_eq!(map.cluster_version(), 7);

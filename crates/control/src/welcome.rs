@@ -48,7 +48,7 @@ impl Inner {
             return JoinReply::Refused(format!("it belongs to the cluster {other}, this is {}", map.cluster));
         }
 
-        let least = map.required_protocol();
+        let least = map.finalizing;
         let protocol_version = info.protocol_version();
         if protocol_version < least {
             return JoinReply::Refused(format!(

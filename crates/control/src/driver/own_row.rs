@@ -10,9 +10,8 @@ const ROW_EVERY: Duration = Duration::from_secs(1);
 impl Inner {
     /// Keeps this node's row in the map up to date.
     ///
-    /// Also records protocol versions in the map, and copies the function libraries of a formerly standalone
-    /// store into it. Ends at shutdown, or once the store has been removed or superseded by a copy of its
-    /// directory.
+    /// Also copies the function libraries of a formerly standalone store into it. Ends at shutdown, or once the store
+    /// has been removed or superseded by a copy of its directory.
     pub(super) async fn sync_own_row(self: Arc<Inner>) {
         let mut maps = self.maps.clone();
         loop {
@@ -39,18 +38,10 @@ impl Inner {
                 }
             }
 
-            if let Some(change) = self.protocol_version_update(&map)
-                && let Err(error) = self.propose(vec![change]).await
-            {
-                tracing::info!("could not record a node's protocol version in the cluster map yet: {error}");
-            }
             self.migrate_functions(&map).await;
 
-            // Poll while something may be left to record, because a failed proposal or a node's upgrade does not change
-            // the map.
-            let is_up_to_date = self.own_row_update(&map).is_none()
-                && !self.needs_function_migration(&map)
-                && !map.has_earlier_releases();
+            // Poll while something may be left to record, because a failed proposal does not change the map.
+            let is_up_to_date = self.own_row_update(&map).is_none() && !self.needs_function_migration(&map);
             tokio::select! {
                 changed = maps.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(ROW_EVERY), if !is_up_to_date => {}
