@@ -13,7 +13,7 @@ use kvorum_catalog::{Error, NamespaceId, ShardRange};
 use kvorum_execute::Request;
 use kvorum_execute::history::{HistoryReply, HistoryRequest, HistoryWork, PastMoment};
 use kvorum_history::{Change, FeedPage, FeedQuery, Position, Stamp};
-use kvorum_model::{Args, Code, ErrorReply, Reply, resolve};
+use kvorum_model::{Args, Code, ErrorReply, Reply, ValueType, resolve};
 
 /// The least share of a page that each group may fill, in bytes.
 const GROUP_BYTES_MIN: usize = 16 << 10;
