@@ -6,7 +6,6 @@ use crate::decommission::Remaining;
 use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
 use crate::load_report::LoadReport;
 use crate::map::{Map, NodeState, ShardId};
-use crate::migration::Readiness;
 use crate::replica_report::ReplicaReport;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::problem::Problem;
@@ -406,12 +405,6 @@ impl Detector {
     pub(crate) fn protocol(&self, store: StoreId, now: u64) -> Option<u16> {
         let heard = self.nodes.get(&store)?;
         self.is_alive(store, now).then_some(heard.protocol)
-    }
-
-    /// Returns whether a live node lets the migration begin.
-    pub(crate) fn readiness(&self, store: StoreId, now: u64) -> Option<Readiness> {
-        let heard = self.nodes.get(&store)?;
-        self.is_alive(store, now).then(|| Readiness::of(heard.protocol, heard.stored_version))
     }
 
     /// Returns the planner's input as of `now`: which nodes are alive or dead, and what their last heartbeats reported.

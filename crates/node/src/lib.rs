@@ -27,7 +27,6 @@ mod eviction;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod manage;
-mod migration;
 mod node;
 mod orphans;
 mod repair;

@@ -29,35 +29,35 @@ const HANDSHAKE_OF_0_4: &[u8] = b"KVRMPEER\x01\0\x01\0\0\0\0\0\
 
 /// Returns a disk with the directory `name` of a release.
 fn disk_with(release: &Release, name: &str, seed: u64) -> SimFs {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().expect("a directory");
     unpack_from(&release.fixture(name), dir.path());
 
     let disk = SimFs::new(seed);
     copy_onto(&disk, dir.path(), Path::new(DATA));
     for parent in Path::new(DATA).ancestors().skip(1) {
-        disk.sync_dir(parent).unwrap();
+        disk.sync_dir(parent).expect("a sync");
     }
     disk
 }
 
 fn copy_onto(disk: &SimFs, from: &Path, to: &Path) {
-    disk.create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
+    disk.create_dir_all(to).expect("a directory");
+    for entry in std::fs::read_dir(from).expect("a listing") {
+        let entry = entry.expect("an entry");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy_onto(disk, &entry.path(), &target);
         } else {
-            let file = disk.create(&target).unwrap();
-            file.write_at(&std::fs::read(entry.path()).unwrap(), 0).unwrap();
-            file.sync().unwrap();
+            let file = disk.create(&target).expect("a file");
+            file.write_at(&std::fs::read(entry.path()).expect("a file"), 0).expect("a write");
+            file.sync().expect("a sync");
         }
     }
-    disk.sync_dir(to).unwrap();
+    disk.sync_dir(to).expect("a sync");
 }
 
 fn format_of(disk: &SimFs) -> Vec<u8> {
-    disk.bytes(&Path::new(DATA).join("FORMAT")).unwrap()
+    disk.bytes(&Path::new(DATA).join("FORMAT")).expect("a file")
 }
 
 /// Starts nodes on the data of one release.
@@ -84,14 +84,14 @@ impl Site {
         // The settings file of the earlier release is still in use.
         settings.initial_version = 5;
 
-        let mut parts = NodeParts::real().unwrap();
+        let mut parts = NodeParts::real().expect("a seed");
         parts.storage.fs = Arc::new(disk.clone());
         parts.storage.clock = Arc::clone(&self.clock);
         Node::open_with(settings, parts)
     }
 
     fn start(&self, disk: &SimFs, number: Option<u64>) -> Running {
-        Running::serve((Ipv4Addr::LOCALHOST, 0).into(), self.open(disk, number).unwrap())
+        Running::serve((Ipv4Addr::LOCALHOST, 0).into(), self.open(disk, number).expect("a node"))
     }
 
     /// Waits until a member serves, and compares its data with what the release has recorded.
@@ -115,7 +115,7 @@ fn assert_two_nodes_suffice(release: Release) {
     let old_format = format_of(&disks[0]);
 
     let first = site.start(&disks[0], Some(1));
-    assert_eq!(first.node.unready().unwrap().code, "no_cluster");
+    assert_eq!(first.node.unready().expect("a problem").code, "no_cluster");
     assert_eq!(format_of(&disks[0]), old_format, "one node does not migrate");
 
     let second = site.start(&disks[1], Some(2));

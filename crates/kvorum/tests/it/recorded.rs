@@ -52,7 +52,7 @@ impl Release {
         let peers = [1, 2, 3].map(|peer| (format!("n{peer}"), self.peer_address(peer).to_string()));
         let listener = PeerListener::bind(self.peer_address(number)).expect("a port");
 
-        let mut cluster = ClusterSettings::new(&format!("n{number}"), listener);
+        let mut cluster = ClusterSettings::new(format!("n{number}"), listener);
         cluster.bootstrap = Bootstrap::Peers(peers.to_vec());
         cluster
     }

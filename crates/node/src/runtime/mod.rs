@@ -33,6 +33,7 @@ mod jobs;
 pub(crate) mod known_peers;
 mod led_shards;
 mod load_report;
+pub(crate) mod migration;
 mod open_replicas;
 mod outbound;
 mod own_thread;

@@ -1,7 +1,7 @@
 //! Brings a store without a cluster to the lowest cluster version at which commands run. A member of a cluster gets
 //! that version from the control plane instead, once no earlier release runs.
 
-use crate::runtime::known_peers;
+use super::known_peers;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::MIGRATED_VERSION;
 use kvorum_engine::Store;

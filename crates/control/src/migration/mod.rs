@@ -9,6 +9,11 @@
 //! Until then, [`Control::map`] is empty, so the rest of the node behaves as if it had not joined a cluster yet. Each
 //! step is one durable write, and a node that restarts continues from what it finds.
 
+mod progress;
+
+pub use progress::MIGRATED_VERSION;
+pub(crate) use progress::Migration;
+
 use crate::change::Change;
 use crate::decommission::{name_of, names};
 use crate::heartbeat::Report;
@@ -17,13 +22,9 @@ use crate::message::{Question, encode};
 use crate::network::LinkError;
 use crate::{Control, ControlError, Inner};
 use kvorum_sync::StoreId;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-
-/// The lowest cluster version at which replicas and commands run. It is that of release 0.5.0, which can still open a
-/// migrated store.
-pub const MIGRATED_VERSION: u16 = 6;
 
 /// The pause between two checks of the other nodes.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -33,25 +34,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request waits for the end of the migration.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// This node's progress in the migration.
-pub(crate) struct Migration {
-    /// Set until both the store and the map of a node that has started as a member have the version.
-    is_running: AtomicBool,
-    /// The reason why this node must stop, once it has met a running node of an earlier release.
-    obstacle: OnceLock<String>,
-}
-
-impl Migration {
-    /// `logged` is the map after all entries of the stored log, `applied` that after the committed ones, and
-    /// `stored_version` the cluster version of the store.
-    pub(crate) fn new(logged: &Map, applied: &Map, stored_version: u16) -> Migration {
-        // After a crash, it may not be known yet that even the first entry is committed.
-        let is_old_map = applied.is_founded() && !applied.is_migrated();
-        let is_done = stored_version >= MIGRATED_VERSION && !is_old_map;
-        Migration { is_running: AtomicBool::new(logged.is_founded() && !is_done), obstacle: OnceLock::new() }
-    }
-}
 
 /// Whether a running node lets the migration begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,13 +56,6 @@ impl Readiness {
         } else {
             Readiness::Older
         }
-    }
-}
-
-impl Map {
-    /// Returns whether replicas and commands may run with this map.
-    pub(crate) fn is_migrated(&self) -> bool {
-        self.finalized >= MIGRATED_VERSION
     }
 }
 
@@ -198,7 +173,12 @@ impl Inner {
     fn readiness_of_running_nodes(&self, map: &Map) -> Vec<(StoreId, Readiness)> {
         let now = self.now();
         let detector = self.detector.lock();
-        let of_node = |(store, _)| Some((store, detector.readiness(store, now)?));
+        let stored_versions = detector.view(now).stored_versions;
+
+        let of_node = |(store, _)| {
+            let protocol = detector.protocol(store, now)?;
+            Some((store, Readiness::of(protocol, *stored_versions.get(&store)?)))
+        };
         map.addresses().into_iter().filter_map(of_node).collect()
     }
 
