@@ -266,15 +266,14 @@ impl Detector {
             problems: heartbeat.problems,
             remaining: heartbeat.remaining,
             reports: heartbeat.reports,
-            // Nodes of protocol version 1 omit their version.
-            protocol: heartbeat.protocol.max(1),
+            protocol: heartbeat.protocol,
             zone: heartbeat.zone,
             sentinel: heartbeat.sentinel,
             resp_replica: heartbeat.resp_replica,
             synced: heartbeat.synced,
             replicas: heartbeat.replicas,
             available: heartbeat.available,
-            applied_version: heartbeat.applied_version.unwrap_or(heartbeat.map_version),
+            applied_version: heartbeat.applied_version,
             stored_version: heartbeat.stored_version,
             // A measurement of the load is sent only once, and stays valid until the next one.
             load: heartbeat.load.map(Arc::new).or_else(|| same_process?.load.clone()),

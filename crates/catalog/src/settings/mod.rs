@@ -306,26 +306,12 @@ impl NamespaceSettings {
         }
     }
 
-    /// Returns for how long old versions are retained by their age alone, in milliseconds. From the cluster version that
-    /// has change records, the stored history says what is needed instead.
-    pub fn unrecorded_history_ms(&self, cluster_version: u16) -> u64 {
-        if Feature::History.is_in(cluster_version) { 0 } else { self.history_ms }
-    }
-
     /// Returns the feature that the cluster version must include before these settings may be stored. If they need
-    /// several, it is one with the highest version. Returns `None` if every release can store them.
+    /// several, it is one with the highest version. Returns `None` if the previous release can store them too.
     pub fn feature(&self) -> Option<Feature> {
-        // Features are ordered by their version, and `None` is below all. The first four have the same version.
-        self.groups
-            .map(|_| Feature::ReplicaGroups)
-            .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))
-            .or(self.expiry_held_since.map(|_| Feature::HeldExpiry))
-            .or((!self.eviction.is_off()).then_some(Feature::Eviction))
-            .max(self.leader_zone.as_ref().map(|_| Feature::LeaderZone))
-            .max(self.history_bytes_max.map(|_| Feature::HistorySize))
-            .max(self.link.as_deref().map(Link::feature))
-            .max((!self.indexes.is_empty()).then_some(Feature::Search))
-            .max((!self.flushed_indexes.is_empty()).then_some(Feature::FlushedIndexes))
+        // Features are ordered by their version, and `None` is below all.
+        (!self.flushed_indexes.is_empty())
+            .then_some(Feature::FlushedIndexes)
             .max(self.is_imported.then_some(Feature::ImportHolds))
             .max(self.is_copied_cache().then_some(Feature::WholeStandbys))
             .max(self.replication_change.map(|_| Feature::StagedReplication))
@@ -337,16 +323,8 @@ impl NamespaceChange {
     pub fn feature(&self) -> Option<Feature> {
         // No wildcard, so that each new setting needs a decision on whether earlier releases can read it.
         match self {
-            NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
-            NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
-            NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
             NamespaceChange::ExpiryHeldForImport(_) => Some(Feature::ImportHolds),
-            NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
-            NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
-            NamespaceChange::Link(link) => Some(link.feature()),
-            NamespaceChange::Indexes(_) => Some(Feature::Search),
             NamespaceChange::FlushedIndexes(_) => Some(Feature::FlushedIndexes),
-            NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
             | NamespaceChange::Replication(_)
@@ -356,7 +334,15 @@ impl NamespaceChange {
             | NamespaceChange::Read(_)
             | NamespaceChange::Conflicts(_)
             | NamespaceChange::Events(_)
-            | NamespaceChange::BytesMax(_) => None,
+            | NamespaceChange::BytesMax(_)
+            | NamespaceChange::Groups(_)
+            | NamespaceChange::UnorderedPipelines(_)
+            | NamespaceChange::ExpiryHeldSince(_)
+            | NamespaceChange::LeaderZone(_)
+            | NamespaceChange::HistoryBytesMax(_)
+            | NamespaceChange::Link(_)
+            | NamespaceChange::Indexes(_)
+            | NamespaceChange::Eviction(_) => None,
         }
     }
 }

@@ -9,11 +9,9 @@ use crate::route::wire::hindrance::Hindrance;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::{Boxed, first};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, ShardRange};
 use kvorum_execute::Request;
 use kvorum_execute::history::{HistoryReply, HistoryRequest, HistoryWork, PastMoment};
-use kvorum_history::Wanted;
 use kvorum_history::{Change, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::{Args, Code, ErrorReply, Reply, ValueType, resolve};
 
@@ -32,8 +30,6 @@ const FILTERED_COUNT_MAX: usize = 10_000;
 /// second.
 const STALLED_READS_MAX: u32 = 10;
 
-/// The most prefixes that a query carries. Beyond that, the groups only know what they have in common.
-const PREFIXES_MAX: usize = 256;
 /// The size of a change without optional fields that is reserved for it.
 const PLAIN_CHANGE_BYTES: usize = 256;
 
@@ -89,7 +85,7 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let FeedRequest { namespace, prefixes, options, .. } = request;
         let (after, present) = self.feed_range(namespace, from).await?;
-        let mut query = self.feed_query(options, prefixes)?;
+        let mut query = options.query(prefixes);
         if is_caught_up(from, present) {
             return Ok(ChangePage::caught_up(after));
         }
@@ -127,35 +123,6 @@ impl Node {
         }
 
         self.fill_in_long_values(namespace, request.cut(collected, after, present), options, memory).await
-    }
-
-    /// Builds the query with which the groups are asked for changes. It lists `prefixes` only if there are several and
-    /// not too many, because the request carries their common prefix anyway. Fails if `options` need a newer cluster
-    /// version.
-    pub(super) fn feed_query(
-        &self,
-        options: ChangeOptions,
-        prefixes: &[Bytes],
-    ) -> Result<FeedQuery, ErrorReply> {
-        let fields = options.fields;
-        let details_support = Feature::FeedDetails.check(self.inner.cluster_version());
-        if fields.cause || fields.elements {
-            details_support.clone().map_err(|error| error.error_reply())?;
-        }
-
-        let prefixes =
-            if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
-        Ok(FeedQuery {
-            count: options.count as u64,
-            bytes_max: PAGE_BYTES as u64,
-            values_of: fields.values.then_some(ValueType::String),
-            wanted: details_support.is_ok().then_some(Wanted {
-                prefixes,
-                cause: fields.cause,
-                edits: fields.elements,
-                patches: false,
-            }),
-        })
     }
 
     /// Returns the position of `from` in the namespace's change feed, and the position at which the feed ends now.
@@ -231,7 +198,7 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let shards = shard_of(namespace, key).into();
         let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
-        let query = self.feed_query(options, &[])?;
+        let query = options.query(&[]);
         let empty = ChangePage::caught_up(Position::end_of(extent.clock));
         // Nothing precedes the value that the key had when the history began.
         if before.is_some_and(Position::is_initial_value) {

@@ -166,8 +166,7 @@ impl Node {
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
 
-        let query =
-            self.feed_query(ChangeOptions { count: COUNT, fields, transactions: false }, &prefixes)?;
+        let query = ChangeOptions { count: COUNT, fields, transactions: false }.query(&prefixes);
         let (_, present) = self.feed_range(namespace, HistoryPoint::Position(from)).await?;
         let mut page = self.read_feed(namespace, from, present, &prefixes, &query).await?;
 
