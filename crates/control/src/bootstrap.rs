@@ -33,6 +33,7 @@ use crate::map::{ClusterId, Map, NodeInfo, NodeState};
 use crate::message::{BootstrapState, Claim, Introduction, JoinReply, Question, decode, encode};
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
+use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -398,7 +399,7 @@ impl Inner {
 
     /// Returns whether this node has voted, in which case openraft refuses to initialize a log here.
     pub(super) fn has_voted(&self) -> bool {
-        self.raft.metrics().borrow().vote != Default::default()
+        self.raft.metrics().borrow_watched().current_term > 0
     }
 
     async fn hello(&self, address: &str) -> Option<Introduction> {
@@ -456,7 +457,7 @@ impl Inner {
     /// Builds the founding change of a cluster from the initial members of its log.
     fn first_change(&self) -> Option<Change> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let nodes: BTreeMap<StoreId, NodeInfo> =
             metrics.membership_config.nodes().map(|(id, info)| (StoreId(*id), info.clone())).collect();
         (!nodes.is_empty()).then(|| Change::Found {

@@ -8,6 +8,7 @@ use crate::map::Map;
 use crate::message::{Call, decode, encode};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
+use openraft::ReadPolicy;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -79,12 +80,10 @@ impl Inner {
         if !self.map().is_founded() {
             return Err("this node has no cluster yet".to_owned());
         }
-        if self.is_yielding() {
-            return Err("the leadership is moving to another node".to_owned());
-        }
 
         if self.leads() {
-            let confirmed = tokio::time::timeout(timeout, self.raft.ensure_linearizable()).await;
+            let confirmed =
+                tokio::time::timeout(timeout, self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await;
             // This error reaches clients. Raft's own text is replaced, because it dumps the state of every member.
             return match confirmed {
                 Ok(Ok(_)) => Ok(()),

@@ -6,11 +6,13 @@ use super::{Control, Inner};
 use crate::log_store::{EntryId, LogStore};
 use crate::log_tree::{DIVERGED, LogTree};
 use crate::map::Map;
-use crate::message::{Append, Call, StoreUsage, decode, encode};
-use crate::raft::{ELECTION_MS, Vote};
+use crate::message::{Call, StoreUsage, decode, encode};
+use crate::raft::Vote;
+use crate::raft_message::Append;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
+use openraft::async_runtime::WatchReceiver;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -93,12 +95,6 @@ impl Inner {
         self.links.set_control_only(is_diverged);
     }
 
-    pub(super) fn take_part_in_elections(&self, takes_part: bool) {
-        let config = self.raft.runtime_config();
-        config.elect(takes_part);
-        config.heartbeat(takes_part);
-    }
-
     /// Returns whether the node `other` has committed a different entry than this one at the same index. Fails if it
     /// does not reply.
     ///
@@ -133,17 +129,8 @@ impl Inner {
     /// If so, a caller with `vote` is a stale leader, and its conflicting log must not mark this node as diverged. Raft
     /// rejects the call, so the stale leader steps down. It marks itself as diverged when the current leader reaches it.
     fn has_later_leader_than(&self, vote: &Vote) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        let has_leader = match metrics.current_leader {
-            // A leader that is cut off does not step down by itself.
-            Some(leader) if leader == self.me.0 => {
-                metrics.millis_since_quorum_ack.is_some_and(|elapsed| elapsed <= ELECTION_MS.end)
-            }
-            Some(_) => true,
-            None => false,
-        };
-        has_leader && metrics.vote > *vote
+        let has_leader = self.leader().is_some_and(|leader| leader != self.me) || self.leads_a_majority();
+        has_leader && self.raft.metrics().borrow_watched().vote > *vote
     }
 
     /// Refuses a call of a leader whose log contradicts an entry that is committed here. Raft assumes that this

@@ -3,6 +3,7 @@
 use super::Inner;
 use crate::pace::{Pace, quorum_latency_micros};
 use kvorum_sync::StoreId;
+use openraft::async_runtime::WatchReceiver;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,7 +16,7 @@ impl Inner {
         let is_founded = self.map().is_founded();
         let now = self.now();
         let (voters, term): (Vec<StoreId>, u64) = {
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             (metrics.membership_config.voter_ids().map(StoreId).collect(), metrics.current_term)
         };
 

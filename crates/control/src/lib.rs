@@ -33,6 +33,9 @@ mod functions;
 mod health;
 mod heartbeat;
 mod keep_pace;
+mod leadership;
+#[cfg(test)]
+mod leadership_tests;
 mod lives;
 mod load_report;
 mod log_store;
@@ -50,6 +53,9 @@ mod planner;
 mod propose;
 mod protocol;
 mod raft;
+mod raft_message;
+#[cfg(test)]
+mod raft_message_tests;
 mod received_claims;
 mod recover;
 mod regroup;
@@ -62,6 +68,7 @@ mod repair_tests;
 mod replica_report;
 mod replication_change;
 mod safety;
+mod snapshot_transfer;
 mod state_machine;
 mod stop_permit;
 mod stopping;
@@ -119,8 +126,10 @@ use lives::Lives;
 use message::{Call, Known, Question, StoreUsage, decode, decode_call, encode};
 pub use message::{answer_while_starting, may_be_replaced};
 use moved_nodes::NewAddress;
+use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use raft::Raft;
+use raft_message::AppendReply;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -177,8 +186,6 @@ pub struct Control(Arc<Inner>);
 struct Inner {
     me: StoreId,
     boot: u64,
-    /// Whether this node is the Raft leader and is waiting for another node to take over.
-    yields: AtomicBool,
     info: NodeInfo,
     replaces: bool,
     lives: Lives,
@@ -209,6 +216,8 @@ struct Inner {
     ahead: watch::Sender<Option<(StoreId, u64)>>,
     log_tree: Arc<log_tree::LogTree>,
     raft: Raft,
+    last_pre_vote: Arc<Mutex<Option<leadership::PreVote>>>,
+    incoming_snapshot: Mutex<snapshot_transfer::IncomingSnapshot>,
     maps: watch::Receiver<Arc<Map>>,
     /// Holds the map channel open until shutdown. After a storage error openraft stops permanently and drops
     /// its sender, but the node's groups continue with the last map.
@@ -419,12 +428,18 @@ impl Control {
             match call {
                 Call::Append(append) => {
                     let reply = raft.append_entries(append.into_request()).await;
-                    encode(&reply.map_err(|error| error.to_string())?)
+                    encode(&AppendReply::new(&reply.map_err(|error| error.to_string())?))
                 }
-                Call::Vote(request) => encode(&raft.vote(request).await.map_err(|error| error.to_string())?),
-                Call::Snapshot(piece) => {
-                    encode(&raft.install_snapshot(piece).await.map_err(|error| error.to_string())?)
+                Call::Vote(candidacy) => {
+                    encode(&raft.vote(candidacy.into_request()).await.map_err(|error| error.to_string())?)
                 }
+                Call::PreVote(candidacy) => {
+                    encode(&raft.pre_vote(candidacy.into_request()).await.map_err(|error| error.to_string())?)
+                }
+                Call::TransferLeader(request) => {
+                    encode(&raft.handle_transfer_leader(request).await.map_err(|error| error.to_string())?)
+                }
+                Call::Snapshot(chunk) => encode(&self.0.receive_snapshot_chunk(chunk).await?),
                 Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
                 Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
                 Call::Map => encode(&*self.map()),
@@ -479,7 +494,7 @@ impl Control {
     /// Returns the state of the control plane and of every node, as this node sees it.
     pub fn status(&self) -> ControlStatus {
         let map = self.map();
-        let metrics = self.0.raft.metrics().borrow().clone();
+        let metrics = self.0.raft.metrics().borrow_watched().clone();
         let is_any_leaving = map.nodes.values().any(|row| row.state == NodeState::Leaving);
         // Only the progress of leaving nodes needs the view. Building it locks the detector, so that comes first.
         let view = is_any_leaving.then(|| self.view());
@@ -586,11 +601,7 @@ impl Inner {
 
     fn raft_nodes(&self) -> BTreeSet<StoreId> {
         let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         metrics.membership_config.nodes().map(|(id, _)| StoreId(*id)).collect()
-    }
-
-    fn leads(&self) -> bool {
-        self.leader() == Some(self.me)
     }
 }

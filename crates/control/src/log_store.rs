@@ -3,11 +3,10 @@
 
 use crate::change::{Change, RequestId};
 use crate::log_tree::{COMMITTED, LogTree, PURGED, VOTE, damaged, log_key};
-use crate::raft::{Entry, LogId, StorageError, Types, Vote};
+use crate::raft::{Entry, LogId, Types, Vote};
 use kvorum_engine::{Batch, Durability};
-use kvorum_sync::StoreId;
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftLogReader};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, LogIdOptionExt, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -50,8 +49,7 @@ impl Log {
 }
 
 /// Identifies a log entry even after a rollback. The log id alone does not, because a leader whose disk was
-/// rolled back can assign the same ids again: it can win the same term again, and a sole voter or a leader of
-/// release 0.4.0 resumes its term.
+/// rolled back can assign the same ids again: it can win the same term again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryId {
     log_id: LogId,
@@ -91,18 +89,6 @@ impl LogStore {
         let log =
             Log { entries, purged, vote: log_tree.get_json(VOTE)?, committed: log_tree.get_json(COMMITTED)? };
         Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)), snapshots })
-    }
-
-    /// Makes `me` stand for election if it was the leader when it stopped. Must be called before openraft starts.
-    ///
-    /// openraft would let it resume its term. If its disk has been rolled back, it would then assign the ids of
-    /// forgotten entries again, and a node that has those would not notice that the two logs differ.
-    pub(crate) fn end_own_term(&self, me: StoreId) {
-        if let Some(vote) = &mut self.log.lock().vote
-            && vote.leader_id.node_id == me.0
-        {
-            vote.committed = false;
-        }
     }
 
     /// Returns all entries that have not been purged.
@@ -174,16 +160,16 @@ fn piece_bytes(entry: &Entry) -> usize {
     proposal.changes.iter().map(of_change).sum()
 }
 
-fn failed(subject: ErrorSubject<u64>, verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError {
-    move |error| StorageError::from_io_error(subject.clone(), verb, error)
-}
-
 impl RaftLogReader<Types> for LogStore {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.log.lock().vote)
+    }
+
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> Result<Vec<Entry>, StorageError> {
-        // `BTreeMap::range` would panic on a reversed range, which openraft asks for after a rollback.
+    ) -> io::Result<Vec<Entry>> {
+        // `BTreeMap::range` would panic on a reversed range.
         let log = self.log.lock();
         let from = log.entries.range((range.start_bound(), Bound::Unbounded));
         Ok(from.take_while(|(index, _)| range.contains(*index)).map(|(_, entry)| entry.clone()).collect())
@@ -191,7 +177,7 @@ impl RaftLogReader<Types> for LogStore {
 
     /// Returns the first entries of `start..end`, as many as the limits on their number and size allow. The entry
     /// at `start` is returned whatever its size.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let end = end.clamp(start, start.saturating_add(READ_ENTRIES_MAX));
         let log = self.log.lock();
         let mut bytes = 0;
@@ -206,7 +192,7 @@ impl RaftLogReader<Types> for LogStore {
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let last_log_id = self.last_id();
         Ok(LogState { last_purged_log_id: self.log.lock().purged, last_log_id })
     }
@@ -215,90 +201,80 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let failed = failed(ErrorSubject::Vote, ErrorVerb::Write);
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let mut batch = Batch::new();
-        self.log_tree.put_json(&mut batch, VOTE, vote).map_err(&failed)?;
-        self.log_tree.write_synced(&batch).await.map_err(&failed)?;
+        self.log_tree.put_json(&mut batch, VOTE, vote)?;
+        self.log_tree.write_synced(&batch).await?;
 
         self.log.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.log.lock().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        let failed = failed(ErrorSubject::Store, ErrorVerb::Write);
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut batch = Batch::new();
-        self.log_tree.put_json(&mut batch, COMMITTED, &committed).map_err(&failed)?;
+        self.log_tree.put_json(&mut batch, COMMITTED, &committed)?;
         // No sync is needed. If a crash loses this write, a node that restarts while all others are down
         // merely has a slightly older cluster map.
-        drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
+        drop(self.log_tree.write(&batch, Durability::Written).await?);
 
         self.log.lock().committed = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.log.lock().committed)
     }
 
     /// Writes the entries and returns without waiting for the sync. `callback` is called once they are durable.
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let failed = failed(ErrorSubject::Logs, ErrorVerb::Write);
         let entries: Vec<Entry> = entries.into_iter().collect();
         let mut batch = Batch::new();
         for entry in &entries {
-            self.log_tree.put_json(&mut batch, &log_key(entry.log_id.index), entry).map_err(&failed)?;
+            self.log_tree.put_json(&mut batch, &log_key(entry.log_id.index), entry)?;
         }
 
         let began = tokio::time::Instant::now();
         let log_tree = self.log_tree.clone();
-        let commit = self.log_tree.write(&batch, Durability::Synced).await.map_err(&failed)?;
+        let commit = self.log_tree.write(&batch, Durability::Synced).await?;
         self.log.lock().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
 
         tokio::task::spawn_blocking(move || {
             let durable = commit.wait().map_err(io::Error::other);
             log_tree.record_sync_latency(began);
-            callback.log_io_completed(durable);
+            callback.io_completed(durable);
         });
         Ok(())
     }
 
-    /// Durably deletes the entry `log_id` and all later ones.
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let failed = failed(ErrorSubject::Log(log_id), ErrorVerb::Delete);
+    /// Durably deletes all entries after `last_kept`.
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let first_deleted = last_kept.next_index();
         let mut batch = Batch::new();
         {
             let log = self.log.lock();
-            for (index, _) in log.entries.range(log_id.index..) {
+            for (index, _) in log.entries.range(first_deleted..) {
                 self.log_tree.delete(&mut batch, &log_key(*index));
             }
         }
 
-        self.log_tree.write_synced(&batch).await.map_err(&failed)?;
-        self.log.lock().entries.split_off(&log_id.index);
+        self.log_tree.write_synced(&batch).await?;
+        self.log.lock().entries.split_off(&first_deleted);
         Ok(())
     }
 
     /// Deletes the entry `log_id` and all earlier ones, once a stored snapshot covers them.
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let failed = failed(ErrorSubject::Log(log_id), ErrorVerb::Delete);
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         // openraft purges the log while another task still installs the leader's snapshot. A crash between the two
         // would lose the entries after the previous snapshot.
         let covered = self.snapshots.wait_for(|last| *last >= Some(log_id)).await.map(drop);
-        covered.map_err(|_| {
-            failed(io::Error::other("the state machine has stopped before storing its snapshot"))
-        })?;
+        covered.map_err(|_| io::Error::other("the state machine has stopped before storing its snapshot"))?;
 
         let mut batch = Batch::new();
-        self.log_tree.put_json(&mut batch, PURGED, &log_id).map_err(&failed)?;
+        self.log_tree.put_json(&mut batch, PURGED, &log_id)?;
         {
             let log = self.log.lock();
             for (index, _) in log.entries.range(..=log_id.index) {
@@ -307,7 +283,7 @@ impl RaftLogStorage<Types> for LogStore {
         }
 
         // No sync is needed: entries that reappear after a crash are purged again.
-        drop(self.log_tree.write(&batch, Durability::Written).await.map_err(&failed)?);
+        drop(self.log_tree.write(&batch, Durability::Written).await?);
 
         let mut log = self.log.lock();
         log.entries = log.entries.split_off(&(log_id.index + 1));

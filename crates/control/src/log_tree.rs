@@ -3,7 +3,7 @@
 //! ```text
 //! log/ index (u64, big-endian)   an entry, as JSON
 //! vote · committed · purged      openraft's values, as JSON
-//! snapshot                       header length (u32, little-endian) · header: openraft's metadata as JSON ·
+//! snapshot                       header length (u32, little-endian) · header: `SnapshotHeader` as JSON ·
 //!                                the state as JSON
 //! fetched                        the newest map that came from another node instead of the log, as JSON
 //! founding                       the cluster that has admitted this node, until the log has it, as JSON

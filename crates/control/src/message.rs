@@ -10,14 +10,12 @@ use crate::change::{Answers, Proposal};
 use crate::log_store::EntryId;
 use crate::map::{ClusterId, Map, NodeInfo};
 use crate::network::Links;
-use crate::raft::{Entry, LogId, Types, Vote};
+use crate::raft::Types;
+use crate::raft_message::{Append, Candidacy, SnapshotChunk};
 use bytes::Bytes;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::{Epoch, StoreId};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
+use openraft::raft::TransferLeaderRequest;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -27,8 +25,12 @@ use std::time::Duration;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
     Append(Append),
-    Vote(VoteRequest<u64>),
-    Snapshot(InstallSnapshotRequest<Types>),
+    Vote(Candidacy),
+    /// Asks whether the node would grant this vote, which changes nothing. Needs cluster version 7.
+    PreVote(Candidacy),
+    /// Tells a voter which node is to succeed the leader. Needs cluster version 7.
+    TransferLeader(TransferLeaderRequest<Types>),
+    Snapshot(SnapshotChunk),
     /// Sends a proposal to the node believed to be the Raft leader.
     Propose(Proposal),
     /// Asks a node to pass a proposal on, because the caller cannot reach the leader.
@@ -57,35 +59,6 @@ pub(crate) enum Call {
         survivors: Option<BTreeSet<StoreId>>,
     },
 }
-
-/// The fields of openraft's request to append entries, and one that only Kvorum uses.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Append {
-    pub vote: Vote,
-    pub prev_log_id: Option<LogId>,
-    pub entries: Vec<Entry>,
-    pub leader_commit: Option<LogId>,
-    /// The leader's last committed entry at or before `prev_log_id`. Releases up to 0.4.0 neither send nor use it.
-    #[serde(default)]
-    pub prev_committed: Option<EntryId>,
-}
-
-impl Append {
-    pub(crate) fn new(request: AppendEntriesRequest<Types>, prev_committed: Option<EntryId>) -> Append {
-        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
-        Append { vote, prev_log_id, entries, leader_commit, prev_committed }
-    }
-
-    pub(crate) fn into_request(self) -> AppendEntriesRequest<Types> {
-        let Append { vote, prev_log_id, entries, leader_commit, .. } = self;
-        AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }
-    }
-}
-
-/// The replies to [`Call::Append`], [`Call::Vote`] and [`Call::Snapshot`].
-pub(crate) type AppendReply = AppendEntriesResponse<u64>;
-pub(crate) type VoteReply = VoteResponse<u64>;
-pub(crate) type InstallSnapshotReply = InstallSnapshotResponse<u64>;
 
 /// The reply to [`Call::Propose`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -298,8 +271,9 @@ pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
     Ok([&[PIECE][..], &length.to_le_bytes(), &head, &data].concat().into())
 }
 
-/// Refuses entries that do not follow the one that the request names. A leader sends them if it purges its log while the
-/// request is queued, and openraft would append them with a gap. After the refusal the leader sends a snapshot.
+/// Refuses entries that do not follow the one that the request names. A leader of release 0.5.0 sends them if it
+/// purges its log while the request is queued, and openraft would append them with a gap. After the refusal the leader
+/// sends a snapshot.
 fn without_gap(call: Call) -> Result<Call, String> {
     if let Call::Append(request) = &call
         && let Some(first) = request.entries.first()
@@ -332,11 +306,13 @@ pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::SnapshotMeta;
+    use crate::raft::{SnapshotMeta, Vote};
+    use crate::raft_message::SnapshotHeader;
+    use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
     #[test]
     fn entries_whose_predecessors_the_leader_has_purged_are_refused() {
-        let id = |index| crate::raft::LogId::new(openraft::CommittedLeaderId::new(3, 7), index);
+        let id = |index| openraft::testing::log_id::<Types>(3, 7, index);
         let is_accepted = |index| {
             let entries =
                 vec![crate::raft::Entry { log_id: id(index), payload: openraft::EntryPayload::Blank }];
@@ -351,10 +327,14 @@ mod tests {
         assert_eq!([5, 6].map(is_accepted), [true, false]);
     }
 
+    fn vote_call() -> Call {
+        Call::Vote(Candidacy::new(&VoteRequest::new(Vote::new(1, 2), None)))
+    }
+
     fn piece() -> Call {
-        Call::Snapshot(InstallSnapshotRequest {
+        Call::Snapshot(SnapshotChunk {
             vote: Vote::new(3, 7),
-            meta: SnapshotMeta::default(),
+            meta: SnapshotHeader::new(SnapshotMeta::default()),
             offset: 5,
             data: (0..=255).collect(),
             done: true,
@@ -376,10 +356,7 @@ mod tests {
 
     #[test]
     fn truncated_and_corrupted_messages_do_not_panic() {
-        let messages = [
-            encode_call(&mut piece()).unwrap(),
-            encode_call(&mut Call::Vote(VoteRequest::new(Vote::new(1, 2), None))).unwrap(),
-        ];
+        let messages = [encode_call(&mut piece()).unwrap(), encode_call(&mut vote_call()).unwrap()];
         for bytes in messages {
             for length in 0..bytes.len() {
                 drop(decode_call(&bytes[..length]));
@@ -393,7 +370,7 @@ mod tests {
         assert!(decode_call(b"").is_err() && decode_call(b"S\xff\xff\xff\xff").is_err());
         assert!(decode_call(b"J[[[[").is_err() && decode_call(b"xyz").is_err());
         let mut vote = b"S".to_vec();
-        let head = serde_json::to_vec(&Call::Vote(VoteRequest::new(Vote::new(1, 2), None))).unwrap();
+        let head = serde_json::to_vec(&vote_call()).unwrap();
         vote.extend((head.len() as u32).to_le_bytes());
         vote.extend(head);
         assert!(decode_call(&vote).unwrap_err().contains("only snapshot chunks"));

@@ -1,24 +1,32 @@
 //! The control plane's networking: a small trait that the transport implements, and openraft's network on top
 //! of it.
 
+use crate::leadership::PreVote;
 use crate::log_store::LogStore;
-use crate::map::{ClusterId, NodeInfo};
-use crate::message::{Append, AppendReply, Call, InstallSnapshotReply, VoteReply, decode, encode_call};
-use crate::pace;
-use crate::raft::Types;
+use crate::map::{ClusterId, Map, NodeInfo};
+use crate::message::{Call, decode, encode_call};
+use crate::pace::{self, PacedInstant};
+use crate::raft::{Snapshot, Types, Vote};
+use crate::raft_message::{Append, AppendReply, Candidacy, SnapshotReply};
+use crate::snapshot_transfer;
 use bytes::Bytes;
 use kvorum_sync::StoreId;
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use openraft::Instant;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A pending reply.
 pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -85,6 +93,15 @@ pub(crate) struct Network {
     pub(crate) log: LogStore,
     /// Whether this node has diverged. It then makes no calls, even if openraft still considers it the leader.
     pub(crate) diverged: Arc<AtomicBool>,
+    pub(crate) maps: watch::Receiver<Arc<Map>>,
+    pub(crate) last_pre_vote: Arc<Mutex<Option<PreVote>>>,
+}
+
+impl Network {
+    /// Returns whether all nodes understand pre-votes and requests to take over the leadership.
+    fn has_orderly_elections(&self) -> bool {
+        self.maps.borrow().cluster_version() >= 7
+    }
 }
 
 /// openraft's connection to one node.
@@ -101,60 +118,118 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-type CallError<E> = RPCError<u64, NodeInfo, RaftError<u64, E>>;
+fn unreachable(why: impl ToString) -> Unreachable<Types> {
+    Unreachable::from_string(why)
+}
 
 impl Connection {
-    /// Sends a Raft call and decodes the reply, with `deadline` extended for slow disks and links. Every failure is
-    /// reported as an unreachable node, so that openraft backs off and retries.
-    #[expect(clippy::result_large_err, reason = "openraft defines the error")]
-    async fn call<T: DeserializeOwned, E: std::error::Error>(
+    /// Sends a Raft call and decodes the reply, with the timeout of `option` extended for slow disks and links. Every
+    /// failure is reported as an unreachable node, so that openraft backs off and retries.
+    async fn call<T: DeserializeOwned>(
         &self,
         mut call: Call,
-        deadline: Duration,
-    ) -> Result<T, CallError<E>> {
-        let failed = |error: io::Error| RPCError::Unreachable(Unreachable::new(&error));
+        option: &RPCOption,
+    ) -> Result<T, Unreachable<Types>> {
         let Network { links, diverged, .. } = &self.network;
         if diverged.load(Relaxed) {
-            return Err(failed(io::Error::other("this node has diverged from its cluster")));
+            return Err(unreachable("this node has diverged from its cluster"));
         }
 
-        let body = encode_call(&mut call).map_err(|text| failed(io::Error::other(text)))?;
+        let body = encode_call(&mut call).map_err(unreachable)?;
         let to = StoreId(self.to);
-        let deadline = pace::time_limit(deadline) + pace::link_time(body.len(), links.round_trip_micros(to));
+        let link_time = pace::link_time(body.len(), links.round_trip_micros(to));
+        let deadline = pace::time_limit(option.hard_ttl()) + link_time;
 
-        let answer = links.call(to, body, deadline).await;
-        let answer = answer.map_err(|error| failed(io::Error::other(error)))?;
-        decode(&answer).map_err(|text| failed(io::Error::other(text)))
+        let answer = links.call(to, body, deadline).await.map_err(unreachable)?;
+        decode(&answer).map_err(unreachable)
+    }
+
+    /// Sends a snapshot chunk by chunk, and returns the receiver's vote. Stops early if that is higher than `vote`.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+        option: &RPCOption,
+    ) -> Result<Vote, Unreachable<Types>> {
+        for chunk in snapshot_transfer::chunks(vote, snapshot) {
+            let reply: SnapshotReply = self.call(Call::Snapshot(chunk), option).await?;
+            if reply.vote > vote {
+                return Ok(reply.vote);
+            }
+        }
+
+        tracing::debug!("sent a snapshot of the control plane");
+        Ok(vote)
     }
 }
 
-impl RaftNetwork<Types> for Connection {
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = Vec<u8>;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendReply, CallError<openraft::error::Infallible>> {
-        let prev_committed = request.prev_log_id.and_then(|id| self.network.log.committed_up_to(id.index));
-        self.call(Call::Append(Append::new(request, prev_committed)), option.hard_ttl()).await
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let prev = request.prev_log_id;
+        let last = request.last_log_id();
+        let prev_committed = prev.and_then(|id| self.network.log.committed_up_to(id.index));
+
+        let reply: AppendReply =
+            self.call(Call::Append(Append::new(request, prev_committed)), &option).await?;
+        Ok(reply.into_result(prev, last).ok_or_else(|| unreachable("the reply does not fit the request"))?)
     }
 
-    async fn install_snapshot(
+    async fn full_snapshot(
         &mut self,
-        request: InstallSnapshotRequest<Types>,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<InstallSnapshotReply, CallError<InstallSnapshotError>> {
-        self.call(Call::Snapshot(request), option.hard_ttl()).await
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            sent = self.send_snapshot(vote, snapshot, &option) => Ok(SnapshotResponse::new(sent?)),
+        }
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteReply, CallError<openraft::error::Infallible>> {
-        self.call(Call::Vote(request), option.hard_ttl()).await
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(Call::Vote(Candidacy::new(&request)), &option).await?)
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(RETRY_AFTER))
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        if !self.network.has_orderly_elections() {
+            // Granting the pre-vote here lets the real election begin at once.
+            return Ok(VoteResponse::new(request.vote, None, true));
+        }
+
+        let round = PreVote { term: request.vote.leader_id.term, began: PacedInstant::now() };
+        *self.network.last_pre_vote.lock() = Some(round);
+        Ok(self.call(Call::PreVote(Candidacy::new(&request)), &option).await?)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        if !self.network.has_orderly_elections() {
+            // The voters hold an election once they notice that the leader has fallen silent.
+            return Ok(Ok(()));
+        }
+        Ok(self.call(Call::TransferLeader(request), &option).await?)
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(RETRY_AFTER)))
     }
 }

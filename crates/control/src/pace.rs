@@ -6,11 +6,14 @@
 //! ```text
 //! need                 max(local sync time, sync + round-trip time of the fastest majority)
 //! election timeout     if need > 75 ms: multiplied by need / 75 ms, and by a random factor of 1 to 3
+//! leader lease         if need > 75 ms: multiplied by need / 75 ms
 //! reply timeout        extended by 2.5 × need, and by the time that the call needs on its own link
 //! heartbeat interval   unchanged
 //! ```
 
-use openraft::{AsyncRuntime, Instant, TokioRuntime};
+use crate::raft::LEASE;
+use openraft::{AsyncRuntime, Instant};
+use openraft_rt_tokio::TokioRuntime;
 use std::cell::Cell;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
@@ -35,22 +38,31 @@ const LINK_TIME_MAX: Duration = Duration::from_secs(10);
 thread_local! {
     /// The extension of Raft timeouts for the current disk and network latencies. It is set on the control
     /// plane's own thread, on which all of openraft runs.
-    static PACE: Cell<Pace> = const { Cell::new(Pace { stretch: 1.0, need: Duration::ZERO }) };
-    /// The time of openraft's next tick.
-    static NEXT_TICK: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
+    static PACE: Cell<Pace> = const { Cell::new(Pace { stretch: 1.0, spread: 1.0, need: Duration::ZERO }) };
+    /// The time of the next Raft heartbeat.
+    static NEXT_BEAT: Cell<Option<tokio::time::Instant>> = const { Cell::new(None) };
 }
 
-/// Returns the next deadline of a task that must run within `every`: openraft's next tick, if that comes
+/// Waits until the next Raft heartbeat is due, and lets [`next_beat`] align other tasks with it.
+pub(super) fn beat_after(interval: Duration) -> tokio::time::Sleep {
+    let beat = tokio::time::Instant::now() + interval;
+    NEXT_BEAT.set(Some(beat));
+    tokio::time::sleep_until(beat)
+}
+
+/// Returns the next deadline of a task that must run within `every`: the next Raft heartbeat, if that comes
 /// sooner. An idle node then wakes up once for all such tasks, and its heartbeats are sent together.
 pub(super) fn next_beat(every: Duration) -> tokio::time::Instant {
     let now = tokio::time::Instant::now();
-    NEXT_TICK.get().filter(|tick| *tick > now).map_or(now + every, |tick| tick.min(now + every))
+    NEXT_BEAT.get().filter(|beat| *beat > now).map_or(now + every, |beat| beat.min(now + every))
 }
 
 /// The adjustment of timeouts to the current latencies.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Pace {
     stretch: f64,
+    /// The random factor for election timeouts.
+    spread: f64,
     need: Duration,
 }
 
@@ -59,9 +71,16 @@ impl Pace {
     /// entry durable. `chance`, a random number from 0 to 1, randomizes the election timeout.
     pub(super) fn of(quorum_latency_micros: u64, chance: f64) -> Pace {
         let need = quorum_latency_micros.min(QUORUM_LATENCY_MICROS_MAX);
-        let stretch = need as f64 / QUICK_MICROS as f64;
-        let stretch = if stretch <= 1.0 { 1.0 } else { stretch * (1.0 + (SPREAD - 1.0) * chance) };
-        Pace { stretch, need: Duration::from_micros(need) }
+        let stretch = (need as f64 / QUICK_MICROS as f64).max(1.0);
+        let spread = if need <= QUICK_MICROS { 1.0 } else { 1.0 + (SPREAD - 1.0) * chance };
+        Pace { stretch, spread, need: Duration::from_micros(need) }
+    }
+
+    /// Returns how long one of openraft's periods lasts at this pace.
+    fn stretched(self, period: Duration) -> Duration {
+        // The lease gets no random factor, or one voter would refuse a candidate whose own timeout has passed.
+        let factor = if period == LEASE { self.stretch } else { self.stretch * self.spread };
+        period.mul_f64(factor)
     }
 
     /// Makes the current thread use this extension of Raft timeouts.
@@ -103,8 +122,8 @@ pub(super) fn quorum_latency_micros(own: u64, mut others: Vec<u64>, voters: usiz
     last.copied().unwrap_or_default().max(own)
 }
 
-/// An instant of the real clock. Subtracting a duration from it, as an election timeout does, stretches the
-/// duration according to the current disk and network latencies.
+/// An instant of the real clock. Adding a duration to it, as openraft does to find the end of a lease or of an election
+/// timeout, stretches the duration according to the current disk and network latencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PacedInstant(tokio::time::Instant);
 
@@ -112,13 +131,21 @@ impl Instant for PacedInstant {
     fn now() -> PacedInstant {
         PacedInstant(tokio::time::Instant::now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<PacedInstant> {
+        self.0.checked_add(Pace::current().stretched(duration)).map(PacedInstant)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<PacedInstant> {
+        self.0.checked_sub(duration).map(PacedInstant)
+    }
 }
 
 impl Add<Duration> for PacedInstant {
     type Output = PacedInstant;
 
     fn add(self, duration: Duration) -> PacedInstant {
-        PacedInstant(self.0 + duration)
+        PacedInstant(self.0 + Pace::current().stretched(duration))
     }
 }
 
@@ -126,7 +153,7 @@ impl Sub<Duration> for PacedInstant {
     type Output = PacedInstant;
 
     fn sub(self, duration: Duration) -> PacedInstant {
-        PacedInstant(self.0.checked_sub(duration.mul_f64(Pace::current().stretch)).unwrap_or(self.0))
+        self.checked_sub(duration).unwrap_or(self)
     }
 }
 
@@ -150,9 +177,9 @@ impl SubAssign<Duration> for PacedInstant {
     }
 }
 
-/// The tokio runtime, with timeouts that adapt to the current disk and network latencies.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct PacedRuntime;
+/// The tokio runtime, with [`PacedInstant`] as its clock.
+#[derive(Debug)]
+pub(crate) struct PacedRuntime(TokioRuntime);
 
 impl AsyncRuntime for PacedRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -162,9 +189,18 @@ impl AsyncRuntime for PacedRuntime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + Send> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type OneshotSender<T: Send> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
-    type OneshotReceiver<T: Send> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
+
+    fn new(threads: usize) -> PacedRuntime {
+        PacedRuntime(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
+    }
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -179,18 +215,16 @@ impl AsyncRuntime for PacedRuntime {
     }
 
     fn sleep_until(deadline: PacedInstant) -> Self::Sleep {
-        // Only openraft's tick timer calls `sleep_until`, so this deadline is its next tick.
-        NEXT_TICK.set(Some(deadline.0));
-        TokioRuntime::sleep_until(deadline.0)
+        tokio::time::sleep_until(deadline.0)
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        // openraft puts these around its calls, each of which has a deadline that includes its link's time.
-        TokioRuntime::timeout(time_limit(duration) + LINK_TIME_MAX, future)
+        // When this passes, openraft only logs that a call is late. The call's own deadline ends it.
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + Send>(deadline: PacedInstant, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline.0, future)
+        tokio::time::timeout_at(deadline.0, future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -200,10 +234,6 @@ impl AsyncRuntime for PacedRuntime {
     fn thread_rng() -> Self::ThreadLocalRng {
         TokioRuntime::thread_rng()
     }
-
-    fn oneshot<T: Send>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        TokioRuntime::oneshot()
-    }
 }
 
 #[cfg(test)]
@@ -211,18 +241,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn periodic_tasks_align_with_the_raft_tick_and_are_never_late() {
+    async fn periodic_tasks_align_with_the_raft_heartbeat_and_are_never_late() {
         let (now, ms) = (tokio::time::Instant::now(), Duration::from_millis);
-        let tick = PacedRuntime::sleep_until(PacedInstant(now + ms(40)));
+        let beat = beat_after(ms(40));
         assert_eq!((next_beat(ms(150)), next_beat(ms(10))), (now + ms(40), now + ms(10)));
-        tick.await;
-        assert_eq!(next_beat(ms(150)), tokio::time::Instant::now() + ms(150), "no tick is due");
+        beat.await;
+        assert_eq!(next_beat(ms(150)), tokio::time::Instant::now() + ms(150), "no heartbeat is due");
     }
 
     #[test]
     fn healthy_disks_do_not_stretch_timeouts() {
         let pace = Pace::of(QUICK_MICROS, 1.0);
-        assert_eq!(pace.stretch.to_bits(), 1.0_f64.to_bits());
+        assert_eq!(pace.stretched(Duration::from_secs(1)), Duration::from_secs(1));
         assert!(Pace::of(5_000, 0.5).time_limit(Duration::from_millis(100)) < Duration::from_millis(115));
     }
 
@@ -230,7 +260,7 @@ mod tests {
     fn an_election_waits_longer_than_a_vote_takes() {
         for need in [350_000, 2_000_000, 5_000_000] {
             let (shortest, longest) = (Pace::of(need, 0.0), Pace::of(need, 1.0));
-            let micros = |pace: Pace| 300_000.0 * pace.stretch;
+            let micros = |pace: Pace| pace.stretched(Duration::from_millis(300)).as_micros() as f64;
             assert!(micros(shortest) >= 3.99 * need as f64, "{need}");
             assert!(micros(longest) - micros(shortest) > 7.0 * need as f64, "two candidates meet seldom");
             let time_limit = longest.time_limit(Duration::from_millis(300));
@@ -252,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn only_subtracted_durations_are_stretched() {
+    fn deadlines_are_stretched_and_only_the_lease_gets_no_random_factor() {
         let now = PacedInstant::now();
         let second = Duration::from_secs(1);
-        assert_eq!(now - (now - second), second);
-        Pace::of(2 * QUICK_MICROS, 0.0).make_current();
-        assert_eq!(now - (now - second), 2 * second);
-        assert_eq!((now + second) - now, second, "heartbeats are as frequent as ever");
+        assert_eq!((now + second) - now, second);
+        Pace::of(2 * QUICK_MICROS, 1.0).make_current();
+        assert_eq!((now + second) - now, 6 * second);
+        assert_eq!((now + LEASE) - now, 2 * LEASE);
         Pace::of(0, 0.0).make_current();
     }
 }

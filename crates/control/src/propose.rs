@@ -9,7 +9,8 @@ use crate::message::{Call, ProposeReply, decode, encode_call};
 use crate::raft::Raft;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
-use openraft::error::{ClientWriteError, RaftError};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -115,7 +116,7 @@ impl Inner {
     /// Returns a live voter to ask for the leader, if the local openraft has stopped. Each round uses the
     /// next voter.
     fn voter_to_ask(&self, round: usize) -> Option<StoreId> {
-        if self.raft.metrics().borrow().running_state.is_ok() {
+        if self.raft.metrics().borrow_watched().running_state.is_ok() {
             return None;
         }
 
@@ -124,13 +125,6 @@ impl Inner {
         let voters: Vec<StoreId> =
             heard.into_iter().filter(|store| *store != self.me && map.voters.contains(store)).collect();
         voters.get(round % voters.len().max(1)).copied()
-    }
-
-    /// Returns the Raft leader as far as this node knows; `None` if the local openraft has stopped.
-    pub(super) fn leader(&self) -> Option<StoreId> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow();
-        if metrics.running_state.is_ok() { metrics.current_leader.map(StoreId) } else { None }
     }
 
     /// Returns a node that can relay a proposal if a broken link separates this node from the leader. Each
@@ -171,26 +165,27 @@ impl Inner {
 
     /// Proposes to the local Raft instance, or returns `NotLeader` if this node is not the leader.
     pub(super) async fn propose_here(&self, proposal: &Proposal) -> ProposeReply {
-        // A leader that is handing over its office must not append, because that would count as a heartbeat.
-        if self.is_yielding() {
-            return ProposeReply::NotLeader(None);
-        }
-
         let timeout = self.timeout_for_change(ATTEMPT_TIMEOUT);
-        match tokio::time::timeout(timeout, write(&self.raft, proposal.clone())).await {
-            Ok(reply) => reply,
-            Err(_) => {
-                ProposeReply::Unknown("no majority of the voters accepted the change in time".to_owned())
-            }
-        }
+        let written = tokio::time::timeout(timeout, write(&self.raft, proposal.clone())).await;
+        written.unwrap_or_else(|_| no_majority())
     }
+}
+
+fn no_majority() -> ProposeReply {
+    ProposeReply::Unknown("no majority of the voters accepted the change in time".to_owned())
 }
 
 async fn write(raft: &Raft, proposal: Proposal) -> ProposeReply {
     match raft.client_write(proposal).await {
         Ok(response) => ProposeReply::Applied(response.data),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-            ProposeReply::NotLeader(forward.leader_id.map(StoreId))
+        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => match forward.reason {
+            ForwardReason::NotLeader => ProposeReply::NotLeader(forward.leader_id.map(StoreId)),
+            // Until the successor is elected, it would send the proposer straight back here.
+            ForwardReason::LeadershipTransfer => ProposeReply::NotLeader(None),
+            ForwardReason::LeaseExpired => no_majority(),
+        },
+        Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => {
+            ProposeReply::Unknown("the leader was replaced before it had committed the change".to_owned())
         }
         Err(error) => ProposeReply::Unknown(error.to_string()),
     }

@@ -5,6 +5,7 @@ use super::map::NodeState;
 use super::test_network::{Machine, TestNetwork};
 use super::tests::{create, has, leader, three};
 use super::{Bootstrap, RolledBack};
+use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ async fn a_node_that_was_away_follows_a_leader_that_joined_meanwhile() {
     let store = new.store_id;
     new.sees("its vote", |map| map.voters.len() == 3 && map.voters.contains(&store)).await;
     while new.control().status().leader != Some(store) {
-        new.control().0.raft.trigger().elect().await.unwrap();
+        new.control().0.raft.trigger().elect(false).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     machines[2].start(Bootstrap::Alone).await;
@@ -65,7 +66,16 @@ async fn a_new_leader_leaves_a_joint_configuration() {
     let others: Vec<&Machine> =
         machines.iter().filter(|other| other.store_id != machines[first].store_id).collect();
     let is_joint = |machine: &Machine| {
-        machine.control().0.raft.metrics().borrow().membership_config.membership().get_joint_config().len()
+        machine
+            .control()
+            .0
+            .raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .len()
             > 1
     };
     // Dropping the call after its first step simulates a crash of the leader.

@@ -3,14 +3,16 @@
 
 use crate::change::{Answers, State};
 use crate::log_tree::{LogTree, SNAPSHOT, damaged};
-use crate::map::{Map, NodeInfo};
-use crate::raft::{Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
+use crate::map::Map;
+use crate::raft::{Entry, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, Types};
+use crate::raft_message::SnapshotHeader;
+use futures::{Stream, TryStreamExt};
 use kvorum_catalog::reach;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
-use openraft::storage::{RaftStateMachine, Snapshot};
-use openraft::{EntryPayload, ErrorSubject, ErrorVerb, Membership, OptionalSend, RaftSnapshotBuilder};
-use std::io::{self, Cursor};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -29,55 +31,44 @@ pub(crate) struct StateMachine {
 /// older one built in the background cannot replace one from the leader, up to which the log has been purged.
 type Stored = Arc<tokio::sync::Mutex<watch::Sender<Option<LogId>>>>;
 
-/// A snapshot: what it covers, and the state as JSON.
-struct StoredSnapshot {
-    meta: SnapshotMeta,
-    state: Vec<u8>,
+/// Writes a snapshot durably, unless a newer one is already stored. `stored` publishes the last entry that the
+/// snapshot on disk covers. Its lock is held throughout, so that an older snapshot cannot overwrite a newer one.
+async fn store_snapshot(snapshot: &Snapshot, log_tree: &LogTree, stored: &Stored) -> io::Result<()> {
+    let stored = stored.lock().await;
+    if *stored.borrow() > snapshot.meta.last_log_id {
+        return Ok(());
+    }
+
+    let header = serde_json::to_vec(&SnapshotHeader::new(snapshot.meta.clone()))?;
+    let length = u32::try_from(header.len()).map_err(io::Error::other)?;
+    let mut batch = Batch::new();
+    log_tree.put(&mut batch, SNAPSHOT, &[&length.to_le_bytes()[..], &header, &snapshot.snapshot].concat());
+    log_tree.write_synced(&batch).await?;
+
+    stored.send_replace(snapshot.meta.last_log_id);
+    Ok(())
 }
 
-impl StoredSnapshot {
-    fn into_raft_snapshot(self) -> Snapshot<Types> {
-        Snapshot { meta: self.meta, snapshot: Box::new(Cursor::new(self.state)) }
-    }
+/// Loads the stored snapshot, if there is one. May block on disk I/O.
+fn load_snapshot(log_tree: &LogTree) -> io::Result<Option<Snapshot>> {
+    let Some(bytes) = log_tree.get(SNAPSHOT)? else { return Ok(None) };
 
-    /// Writes this snapshot durably, unless a newer one is already stored. `stored` publishes the last entry that the
-    /// snapshot on disk covers. Its lock is held throughout, so that an older snapshot cannot overwrite a newer one.
-    async fn store(&self, log_tree: &LogTree, stored: &Stored) -> io::Result<()> {
-        let stored = stored.lock().await;
-        if *stored.borrow() > self.meta.last_log_id {
-            return Ok(());
-        }
+    let split = || {
+        let (length, rest) = bytes.split_first_chunk()?;
+        rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
+    };
+    let (header, state) = split().ok_or_else(|| damaged(SNAPSHOT, "a header of the stated length"))?;
 
-        let header = serde_json::to_vec(&self.meta)?;
-        let length = u32::try_from(header.len()).map_err(io::Error::other)?;
-        let mut batch = Batch::new();
-        log_tree.put(&mut batch, SNAPSHOT, &[&length.to_le_bytes()[..], &header, &self.state].concat());
-        log_tree.write_synced(&batch).await?;
-
-        stored.send_replace(self.meta.last_log_id);
-        Ok(())
-    }
-
-    /// Loads the stored snapshot, if there is one. May block on disk I/O.
-    fn load(log_tree: &LogTree) -> io::Result<Option<StoredSnapshot>> {
-        let Some(bytes) = log_tree.get(SNAPSHOT)? else { return Ok(None) };
-
-        let split = || {
-            let (length, rest) = bytes.split_first_chunk()?;
-            rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
-        };
-        let (header, state) = split().ok_or_else(|| damaged(SNAPSHOT, "a header of the stated length"))?;
-
-        let meta = serde_json::from_slice(header).map_err(|error| damaged(SNAPSHOT, &error.to_string()))?;
-        Ok(Some(StoredSnapshot { meta, state: state.to_vec() }))
-    }
+    let header: SnapshotHeader =
+        serde_json::from_slice(header).map_err(|error| damaged(SNAPSHOT, &error.to_string()))?;
+    Ok(Some(Snapshot { meta: header.into_meta(), snapshot: state.to_vec() }))
 }
 
 impl StateMachine {
     /// Restores the state from the last snapshot, if there is one, and publishes its cluster map to `maps`. May block
     /// on disk I/O.
     pub(crate) fn open(log_tree: Arc<LogTree>, maps: watch::Sender<Arc<Map>>) -> io::Result<StateMachine> {
-        let saved = StoredSnapshot::load(&log_tree)?;
+        let saved = load_snapshot(&log_tree)?;
         let (stored, snapshots) = watch::channel(saved.as_ref().and_then(|saved| saved.meta.last_log_id));
         let mut machine = StateMachine {
             log_tree,
@@ -90,7 +81,7 @@ impl StateMachine {
         };
 
         if let Some(saved) = saved {
-            let state = machine.parse_state(&saved.state)?;
+            let state = machine.parse_state(&saved.snapshot)?;
             machine.restore_snapshot(&saved.meta, state);
         }
         Ok(machine)
@@ -179,80 +170,61 @@ impl StateMachine {
     }
 }
 
-fn failed(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError {
-    move |error| StorageError::from_io_error(ErrorSubject::Snapshot(None), verb, error)
-}
-
 impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = Vec<u8>;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    /// Applies committed entries, and publishes the resulting map once. Returns one reply for each entry, as openraft
-    /// requires; it is empty unless the entry is a proposal.
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Answers>, StorageError>
+    /// Applies committed entries, and publishes the resulting map once. The proposers get their replies only then, so
+    /// that each finds its change in the map.
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let answers = entries.into_iter().map(|entry| self.apply_entry(entry)).collect();
+        let mut replies = Vec::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let answers = self.apply_entry(entry);
+            replies.extend(responder.map(|responder| (responder, answers)));
+        }
+
         self.publish();
-        Ok(answers)
+        for (responder, answers) in replies {
+            responder.send(answers);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let index = self.applied.map_or(0, |applied| applied.index);
-        let term = self.applied.map_or(0, |applied| applied.leader_id.term);
-        let meta = SnapshotMeta {
-            last_log_id: self.applied,
-            last_membership: self.membership.clone(),
-            snapshot_id: format!("{term}-{index}"),
-        };
-
         Builder {
             log_tree: self.log_tree.clone(),
             stored: self.stored.clone(),
-            meta,
+            meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             state: self.state.clone(),
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError> {
-        Ok(Box::default())
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<Cursor<Vec<u8>>>,
-    ) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> io::Result<()> {
         reach!("control/snapshot-installed");
-        let saved = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
-
         // Parse the snapshot first, so that an unreadable one is never stored.
-        let state = self.parse_state(&saved.state).map_err(failed(ErrorVerb::Read))?;
-        saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
+        let state = self.parse_state(&snapshot)?;
+        store_snapshot(&Snapshot { meta: meta.clone(), snapshot }, &self.log_tree, &self.stored).await?;
 
-        self.restore_snapshot(&saved.meta, state);
+        self.restore_snapshot(meta, state);
+        tracing::debug!("installed a snapshot of the control plane");
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let log_tree = self.log_tree.clone();
-        let loaded = tokio::task::spawn_blocking(move || StoredSnapshot::load(&log_tree)).await;
-        let loaded = loaded.map_err(io::Error::other).flatten().map_err(failed(ErrorVerb::Read))?;
-        Ok(loaded.map(StoredSnapshot::into_raft_snapshot))
+        tokio::task::spawn_blocking(move || load_snapshot(&log_tree)).await.map_err(io::Error::other)?
     }
 }
 
 /// Returns a snapshot of `map` that ends with a change to `membership`, which has the id `log_id`.
-pub(crate) fn snapshot_of(
-    map: &Map,
-    log_id: LogId,
-    membership: Membership<u64, NodeInfo>,
-) -> io::Result<Snapshot<Types>> {
+pub(crate) fn snapshot_of(map: &Map, log_id: LogId, membership: Membership) -> io::Result<Snapshot> {
     let mut state = State::default();
     state.map = Map {
         version: map.version + 1,
@@ -263,9 +235,8 @@ pub(crate) fn snapshot_of(
     let meta = SnapshotMeta {
         last_log_id: Some(log_id),
         last_membership: StoredMembership::new(Some(log_id), membership),
-        snapshot_id: format!("{}-{}", log_id.leader_id.term, log_id.index),
     };
-    Ok(StoredSnapshot { meta, state: serde_json::to_vec(&state)? }.into_raft_snapshot())
+    Ok(Snapshot { meta, snapshot: serde_json::to_vec(&state)? })
 }
 
 /// Builds a snapshot in the background.
@@ -277,12 +248,11 @@ pub(crate) struct Builder {
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
-        let state =
-            serde_json::to_vec(&self.state).map_err(|error| failed(ErrorVerb::Write)(error.into()))?;
+    type SnapshotData = Vec<u8>;
 
-        let saved = StoredSnapshot { meta: self.meta.clone(), state };
-        saved.store(&self.log_tree, &self.stored).await.map_err(failed(ErrorVerb::Write))?;
-        Ok(saved.into_raft_snapshot())
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let snapshot = Snapshot { meta: self.meta.clone(), snapshot: serde_json::to_vec(&self.state)? };
+        store_snapshot(&snapshot, &self.log_tree, &self.stored).await?;
+        Ok(snapshot)
     }
 }

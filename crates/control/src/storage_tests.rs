@@ -4,14 +4,15 @@ use super::change::{Change, Proposal, RequestId};
 use super::log_store::LogStore;
 use super::log_tree::LogTree;
 use super::map::{ClusterId, Map, NodeInfo};
-use super::raft::{Entry, StorageError, Types, Vote};
+use super::raft::{Entry, LogId, Types, Vote};
 use super::state_machine::StateMachine;
 use kvorum_catalog::keys::store_settings;
 use kvorum_engine::{Parts, Settings, Store};
 use kvorum_sync::StoreId;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
-use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id};
-use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
+use openraft::testing::blank_ent;
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +20,10 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 struct Builder;
+
+fn log_id(term: u64, leader: u64, index: u64) -> LogId {
+    openraft::testing::log_id::<Types>(term, leader, index)
+}
 
 fn settings() -> Settings {
     let mut settings = store_settings();
@@ -37,17 +42,20 @@ fn open(path: &Path) -> (Store, Arc<LogTree>, LogStore, StateMachine, watch::Rec
 }
 
 impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError> {
+    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let (_, _, log, machine, _) = open(dir.path());
         Ok((dir, log, machine))
     }
 }
 
-#[test]
-#[ignore = "it sleeps for nine seconds: .ci/run has a stage for it"]
-fn openrafts_suite() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test(start_paused = true)]
+async fn openrafts_suite() {
+    Box::pin(Suite::test_all(Builder)).await.unwrap();
+}
+
+async fn apply(machine: &mut StateMachine, entry: Entry) {
+    machine.apply(futures::stream::iter([Ok((entry, None))])).await.unwrap();
 }
 
 fn proposal(index: u64, changes: Vec<Change>) -> Entry {
@@ -69,7 +77,7 @@ async fn log_and_vote_survive_a_restart() {
         assert!(!log.has_begun());
         log.save_vote(&Vote::new(3, 9)).await.unwrap();
         log.blocking_append((0..20).map(|index| blank_ent::<Types>(1, 0, index))).await.unwrap();
-        log.truncate(log_id(1, 0, 15)).await.unwrap();
+        log.truncate_after(Some(log_id(1, 0, 14))).await.unwrap();
         log.purge(log_id(1, 0, 4)).await.unwrap();
         log.blocking_append([blank_ent::<Types>(2, 0, 15)]).await.unwrap();
         log.save_committed(Some(log_id(1, 0, 9))).await.unwrap();
@@ -89,7 +97,7 @@ async fn log_and_vote_survive_a_restart() {
         entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(),
         (5..=15).collect::<Vec<_>>()
     );
-    let after = log.truncate(log_id(1, 0, 7)).await;
+    let after = log.truncate_after(Some(log_id(1, 0, 6))).await;
     after.unwrap();
     assert_eq!(
         log.get_log_state().await.unwrap().last_log_id,
@@ -103,7 +111,7 @@ async fn a_snapshot_restores_the_map_after_a_restart_and_on_other_nodes() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let map = {
         let (store, _, _, mut machine, maps) = open(one.path());
-        machine.apply([proposal(1, vec![found()])]).await.unwrap();
+        apply(&mut machine, proposal(1, vec![found()])).await;
         let map = maps.borrow().clone();
         assert_eq!((map.cluster, map.version), (ClusterId(5), 1));
         machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
@@ -123,9 +131,9 @@ async fn a_snapshot_restores_the_map_after_a_restart_and_on_other_nodes() {
 async fn an_older_snapshot_built_concurrently_does_not_replace_a_received_one() {
     let dir = tempfile::tempdir().unwrap();
     let (_store, log_tree, _, mut machine, _maps) = open(dir.path());
-    machine.apply([proposal(1, vec![found()])]).await.unwrap();
+    apply(&mut machine, proposal(1, vec![found()])).await;
     let mut slow = machine.get_snapshot_builder().await;
-    machine.apply([proposal(2, vec![])]).await.unwrap();
+    apply(&mut machine, proposal(2, vec![])).await;
     let newer = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     machine.install_snapshot(&newer.meta, newer.snapshot).await.unwrap();
     slow.build_snapshot().await.unwrap();
@@ -171,7 +179,7 @@ async fn the_log_is_not_purged_before_a_snapshot_is_durable() {
     let stored_entries = || LogStore::open(log_tree.clone(), snapshots.clone()).unwrap().entries().len();
     let store_snapshot = async {
         assert_eq!(stored_entries(), 3);
-        machine.apply([proposal(1, vec![found()])]).await.unwrap();
+        apply(&mut machine, proposal(1, vec![found()])).await;
         machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     };
     tokio::join!(log.purge(log_id(1, 0, 1)), store_snapshot).0.unwrap();

@@ -55,6 +55,8 @@ struct Wires {
     cut: BTreeSet<(StoreId, StoreId)>,
     /// If set, only calls of this kind, such as `Vote`, are delivered.
     only: Option<&'static str>,
+    /// The kinds of all calls that have been sent.
+    kinds: BTreeSet<String>,
     /// The source of random delays and losses, while fault injection is on.
     dice: Option<fastrand::Rng>,
     /// The time that each call takes, and what each of its bytes adds to that.
@@ -98,6 +100,8 @@ pub(super) struct Machine {
     pub(super) port: u16,
     /// Whether the operator has declared that this node replaces another one.
     pub(super) replaces: bool,
+    /// The cluster version that its store has recorded, and at which it founds a cluster.
+    pub(super) version: u16,
     dir: TempDir,
     running: Option<(Store, Control, watch::Sender<()>)>,
     network: TestNetwork,
@@ -124,6 +128,7 @@ impl TestNetwork {
             store_id: StoreId(store),
             port: 7000,
             replaces: false,
+            version: crate::PROTOCOL,
             dir,
             running: None,
             network: self.clone(),
@@ -196,6 +201,11 @@ impl TestNetwork {
         self.wires.lock().only = kind;
     }
 
+    /// Returns the names of all calls that have been sent, such as `Vote`.
+    pub(super) fn kinds_of_calls(&self) -> BTreeSet<String> {
+        self.wires.lock().kinds.clone()
+    }
+
     fn at(&self, from: StoreId, address: &str) -> Option<Running> {
         let wires = self.wires.lock();
         let running = wires.running.get(address)?;
@@ -223,7 +233,7 @@ async fn answered(
 pub(super) fn namespaces() -> BTreeMap<u16, NamespaceRow> {
     let row = |id: u16, mode| NamespaceRow {
         name: if id == 16 { "entity".to_owned() } else { id.to_string() },
-        settings: NamespaceSettings::new(mode),
+        settings: NamespaceSettings { groups: (id == 0).then_some(16), ..NamespaceSettings::new(mode) },
         active: id == 0,
         dropped: false,
     };
@@ -266,6 +276,7 @@ impl Machine {
             name: self.called.unwrap_or(self.name).into(),
             peer: self.address(),
             protocol: crate::PROTOCOL,
+            founding_version: self.version,
             epoch: kvorum_sync::Epoch::new(u32::try_from(self.boots).unwrap()).unwrap(),
             ..NodeInfo::default()
         };
@@ -382,6 +393,8 @@ impl Links for TestLinks {
     fn call(&self, to: StoreId, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>> {
         let (from, network) = (self.me, self.network.clone());
         let peer = self.peer(to);
+        let kind = body.split(|byte| *byte == b'"').nth(1).unwrap_or_default();
+        network.wires.lock().kinds.insert(String::from_utf8_lossy(kind).into_owned());
         let Wires { round_trip, byte_time, .. } = *network.wires.lock();
         let delay = round_trip + byte_time * body.len() as u32;
         Box::pin(async move {

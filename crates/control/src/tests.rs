@@ -16,9 +16,14 @@ pub(super) fn has(name: &'static str) -> impl Fn(&Map) -> bool {
 
 /// Three nodes that found a cluster together.
 pub(super) async fn three(network: &TestNetwork) -> Vec<Machine> {
+    three_at_version(network, crate::PROTOCOL).await
+}
+
+pub(super) async fn three_at_version(network: &TestNetwork, version: u16) -> Vec<Machine> {
     let mut machines = vec![network.machine("a", 30), network.machine("b", 10), network.machine("c", 20)];
     let list = peers(&machines.iter().collect::<Vec<_>>());
     for machine in &mut machines {
+        machine.version = version;
         machine.start(list.clone()).await;
     }
     for machine in &machines {
@@ -98,7 +103,7 @@ async fn only_the_majority_side_of_a_partition_can_change_the_map() {
     }
 }
 
-/// Regression test: openraft never answers a change whose entry a snapshot replaces. The node waited for that answer, and
+/// Regression test: openraft never answered a change whose entry a snapshot replaced. The node waited for that answer, and
 /// changed no voters when it led again.
 #[tokio::test(start_paused = true)]
 async fn a_membership_change_ends_if_its_leader_is_deposed_and_gets_a_snapshot() {

@@ -5,13 +5,9 @@ use crate::voters::{self, DepartedNodes, VoterStep};
 use kvorum_catalog::{has_test_mutation, reach};
 use kvorum_sync::StoreId;
 use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-/// The timeout for another voter to take over the leadership: two elections.
-const YIELD_WITHIN: Duration = Duration::from_secs(4);
 
 impl Inner {
     /// Returns the next membership change. It reads the heartbeats itself, because those of the planning
@@ -20,9 +16,13 @@ impl Inner {
     /// `departed` is updated with the nodes that have left. `round_began` only serves a bug that tests plant on
     /// purpose.
     pub(super) fn next_voters(&self, departed: &mut DepartedNodes, round_began: u64) -> Option<VoterStep> {
+        if !self.may_change_voters() {
+            return None;
+        }
+
         let metrics = self.raft.metrics();
         let (nodes, voters) = {
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             let membership = &metrics.membership_config;
             // This Raft leader has no membership change in flight, so a joint configuration was left by an
             // earlier leader and must be resolved.
@@ -45,6 +45,16 @@ impl Inner {
         voters::next_step(&map, &view, self.me, &nodes, &voters, &forgettable)
     }
 
+    /// Returns whether openraft accepts a membership change, which needs a majority and a committed entry of this term.
+    fn may_change_voters(&self) -> bool {
+        let has_committed = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.last_applied.is_some_and(|id| id.leader_id == metrics.vote.leader_id)
+        };
+        has_committed && self.leads_a_majority()
+    }
+
     /// Carries out one change to the control plane's Raft membership. A failure is only logged, because a later
     /// planning round chooses the next step again.
     pub(super) async fn change_voters(self: Arc<Inner>, step: VoterStep) {
@@ -64,7 +74,7 @@ impl Inner {
                 reach!("control/voters-chosen");
                 self.within_term(self.raft.change_membership(voters, retain_as_learners)).await
             }
-            VoterStep::Yield => return self.yield_lead().await,
+            VoterStep::Yield(successor) => return self.yield_lead(*successor).await,
             VoterStep::Forget(store) => {
                 let removal = ChangeMembers::RemoveNodes([store.0].into());
                 self.within_term(self.raft.change_membership(removal, retain_as_learners)).await
@@ -80,9 +90,8 @@ impl Inner {
 
     /// Waits for a membership change, or abandons it and returns `None` when the Raft term ends.
     ///
-    /// openraft never answers a change whose log entry is replaced by a snapshot. Besides, a change of the voters takes two
-    /// entries. After an election or a recovery in between, the choice is outdated, and `next_voters` resolves whatever the
-    /// first entry has left.
+    /// A change of the voters can take two entries. After an election or a recovery in between, the choice is outdated,
+    /// and `next_voters` resolves whatever the first entry has left.
     async fn within_term<T>(&self, change: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -93,34 +102,8 @@ impl Inner {
 
     async fn until_next_term(&self) {
         let mut metrics = self.raft.metrics();
-        let term = metrics.borrow().current_term;
+        let term = metrics.borrow_watched().current_term;
         // An error means that openraft has stopped, which also ends the term.
-        drop(metrics.wait_for(|latest| latest.current_term != term).await);
-    }
-
-    /// Returns whether this leader is waiting for a successor. It must then neither append nor confirm anything, because
-    /// the other voters would take that for a heartbeat.
-    pub(super) fn is_yielding(&self) -> bool {
-        self.yields.load(Relaxed)
-    }
-
-    /// Lets another voter become the Raft leader, by sending nothing until one has or `YIELD_WITHIN` has passed.
-    async fn yield_lead(&self) {
-        reach!("control/leader-yields");
-        self.yields.store(true, Relaxed);
-        self.take_part_in_elections(false);
-
-        let mut metrics = self.raft.metrics();
-        let me = self.me.0;
-        let succeeded = metrics.wait_for(|latest| {
-            latest.state != openraft::ServerState::Leader && latest.current_leader.is_some_and(|id| id != me)
-        });
-        if tokio::time::timeout(YIELD_WITHIN, succeeded).await.is_err() {
-            tracing::warn!("no other node has become the control plane's leader yet; will retry");
-        }
-
-        // A node that holds committed data which the majority has forgotten stays out of elections.
-        self.take_part_in_elections(!self.is_diverged());
-        self.yields.store(false, Relaxed);
+        drop(metrics.wait_until(|latest| latest.current_term != term).await);
     }
 }

@@ -38,9 +38,9 @@ pub(crate) enum VoterStep {
     Learn(StoreId),
     /// Make exactly these nodes the voters.
     Vote(BTreeSet<StoreId>),
-    /// Let another node become the Raft leader before this one loses its vote. openraft's leader stays in
-    /// office without a vote, and then makes no progress.
-    Yield,
+    /// Hand the Raft leadership to this voter before the leader loses its vote. openraft's leader would stay in
+    /// office without a vote.
+    Yield(StoreId),
     /// Remove the node, which stops receiving the log.
     Forget(StoreId),
 }
@@ -51,7 +51,7 @@ impl VoterStep {
         match self {
             VoterStep::Learn(store) => format!("{} is added as a learner", name_of(map, *store)),
             VoterStep::Vote(stores) => format!("its voters are {}", names(map, stores.iter().copied())),
-            VoterStep::Yield => "leadership moves to another node".to_owned(),
+            VoterStep::Yield(store) => format!("leadership moves to {}", name_of(map, *store)),
             VoterStep::Forget(store) => format!("{} is removed", name_of(map, *store)),
         }
     }
@@ -78,13 +78,13 @@ pub(crate) fn next_step(
     let has_live_majority = |list: &BTreeSet<StoreId>| list.iter().filter(is_alive).count() > list.len() / 2;
     if chosen != *voters && has_live_majority(&chosen) && has_live_majority(voters) {
         let loses_vote = voters.contains(&me) && !chosen.contains(&me);
-        let has_transfer_target = voters.iter().any(|store| *store != me && view.is_alive(*store));
-        return Some(match (loses_vote, has_transfer_target) {
+        // A successor that is to lose its vote too could hand the leadership straight back.
+        let successor = voters.intersection(&chosen).find(is_alive).copied();
+        return Some(match (loses_vote, successor) {
             (false, _) => VoterStep::Vote(chosen),
-            // openraft's leader makes no progress without a vote, so another voter must take over first.
-            (true, true) => VoterStep::Yield,
+            (true, Some(successor)) => VoterStep::Yield(successor),
             // No other voter could take over yet, so this leader keeps its vote for one more step.
-            (true, false) => VoterStep::Vote(chosen.into_iter().chain([me]).collect()),
+            (true, None) => VoterStep::Vote(chosen.into_iter().chain([me]).collect()),
         });
     }
 
@@ -234,12 +234,28 @@ mod tests {
         let others = Some(VoterStep::Vote(set(&[2, 3, 4])));
         assert_eq!(
             step(&drained(4), &alive, &[1, 2, 3, 4], &[1, 2, 3]),
-            Some(VoterStep::Yield),
+            Some(VoterStep::Yield(StoreId(2))),
             "it leads the log"
         );
         let (nodes, voters) = (set(&[1, 2, 3, 4]), set(&[1, 2, 3]));
         let none = BTreeSet::new();
         assert_eq!(next_step(&drained(4), &alive, StoreId(2), &nodes, &voters, &none), others);
+    }
+
+    #[test]
+    fn the_leadership_moves_only_to_a_voter_that_stays() {
+        let leaving = |stores: &[u64]| {
+            let mut map = map(6);
+            for store in set(stores) {
+                map.nodes.get_mut(&store).unwrap().state = NodeState::Leaving;
+            }
+            map
+        };
+        let nodes = [1, 2, 3, 4, 5, 6];
+        let alive = view(&nodes, &[]);
+        assert_eq!(step(&leaving(&[1, 2]), &alive, &nodes, &[1, 2, 3]), Some(VoterStep::Yield(StoreId(3))));
+        let with_leader = Some(VoterStep::Vote(set(&[1, 4, 5, 6])));
+        assert_eq!(step(&leaving(&[1, 2, 3]), &alive, &nodes, &[1, 2, 3]), with_leader);
     }
 
     #[test]
@@ -258,7 +274,7 @@ mod tests {
         assert_eq!(step(&map, &view, &[1, 2, 4], &[1, 2, 4]), None);
         let mut draining = map;
         draining.nodes.get_mut(&StoreId(1)).unwrap().state = NodeState::Leaving;
-        assert_eq!(step(&draining, &view, &[1, 2, 4], &[1, 2, 4]), Some(VoterStep::Yield));
+        assert_eq!(step(&draining, &view, &[1, 2, 4], &[1, 2, 4]), Some(VoterStep::Yield(StoreId(2))));
         let (nodes, none) = (set(&[1, 2, 4]), BTreeSet::new());
         let next = next_step(&draining, &view, StoreId(2), &nodes, &nodes, &none);
         assert_eq!(next, Some(VoterStep::Vote(set(&[2]))), "by the next leader");

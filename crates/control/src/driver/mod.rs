@@ -57,10 +57,6 @@ fn open(
     let machine = StateMachine::open(log_tree.clone(), maps)?;
     let log = LogStore::open(log_tree.clone(), machine.snapshots())?;
     let map = machine.map_after(log.entries());
-    // A sole voter resumes its term, so that a single node starts without waiting for an election.
-    if map.voters.len() > 1 {
-        log.end_own_term(me);
-    }
 
     let mut lives = Lives::read(&log_tree, store.path(), boot)?;
     // This epoch shows later whether the map of another node is older than the stored one.
@@ -153,7 +149,14 @@ impl Control {
 
         let begun = log.has_begun();
         let diverged = Arc::new(AtomicBool::new(diverged));
-        let network = Network { links: parts.links.clone(), log: log.clone(), diverged: diverged.clone() };
+        let last_pre_vote = Arc::default();
+        let network = Network {
+            links: parts.links.clone(),
+            log: log.clone(),
+            diverged: diverged.clone(),
+            maps: maps.clone(),
+            last_pre_vote: Arc::clone(&last_pre_vote),
+        };
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
 
@@ -165,7 +168,6 @@ impl Control {
         let inner = Arc::new(Inner {
             me: parts.me,
             boot: parts.boot,
-            yields: AtomicBool::new(false),
             info: parts.info,
             replaces: parts.replaces,
             lives,
@@ -191,6 +193,8 @@ impl Control {
             ahead: watch::Sender::new(None),
             log_tree,
             raft,
+            last_pre_vote,
+            incoming_snapshot: Mutex::default(),
             maps,
             map_sender: Mutex::new(Some(map_sender)),
             stored_fetched_version: Arc::default(),
@@ -227,6 +231,7 @@ impl Inner {
             spawn(self.clone().run_bootstrap(bootstrap)),
             spawn(self.clone().watch_map()),
             spawn(self.clone().fetch_newer_maps()),
+            spawn(self.clone().send_raft_heartbeats()),
             spawn(self.clone().send_heartbeats()),
             spawn(self.log_tree.clone().probe_while_slow()),
             spawn(self.clone().run_planner()),

@@ -3,6 +3,7 @@
 use crate::Inner;
 use crate::map::{NodeRow, NodeState};
 use kvorum_sync::StoreId;
+use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -45,7 +46,7 @@ impl Inner {
     fn follow_members(&self) {
         let metrics = self.raft.metrics();
         let peers: Vec<(StoreId, String)> = {
-            let metrics = metrics.borrow();
+            let metrics = metrics.borrow_watched();
             let nodes = metrics.membership_config.nodes();
             nodes.map(|(id, info)| (StoreId(*id), info.peer.clone())).collect()
         };

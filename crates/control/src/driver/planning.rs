@@ -43,9 +43,8 @@ impl Inner {
             let now = self.now();
             self.detector.lock().refresh(&map, now);
 
-            if self.is_yielding() || self.is_diverged() || self.claims.is_displaced() {
-                // While this node gives up the Raft leadership or its log has diverged, it proposes nothing:
-                // the other voters would take a log entry as a heartbeat, and not hold an election.
+            if self.is_diverged() || self.claims.is_displaced() {
+                // The cluster has no use for the plans of a node that has another history, or whose place is taken.
                 continue;
             }
             if !self.leads() {

@@ -15,12 +15,13 @@ use crate::Inner;
 use crate::decommission::name_of;
 use crate::map::{Map, NodeInfo};
 use crate::message::{Call, decode, encode};
-use crate::raft::{Entry, LogId, Vote};
+use crate::raft::{Entry, LogId, Membership, Vote};
 use crate::state_machine::{StateMachine, snapshot_of};
 use kvorum_catalog::reach;
 use kvorum_sync::StoreId;
+use openraft::EntryPayload;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,7 +41,7 @@ fn has_majority(survivors: &BTreeSet<StoreId>, voters: &BTreeSet<u64>) -> bool {
     voters.iter().filter(|id| survivors.contains(&StoreId(**id))).count() > voters.len() / 2
 }
 
-fn has_majority_in_log(survivors: &BTreeSet<StoreId>, membership: &Membership<u64, NodeInfo>) -> bool {
+fn has_majority_in_log(survivors: &BTreeSet<StoreId>, membership: &Membership) -> bool {
     membership.get_joint_config().iter().all(|voters| has_majority(survivors, voters))
 }
 
@@ -52,7 +53,7 @@ impl Inner {
     /// Returns whether the survivors cannot elect a leader: they lack a majority in some set of voters, of which a
     /// joint configuration has two, or this node has diverged and so takes no part in elections.
     pub(super) fn needs_take_over(&self, survivors: &BTreeSet<StoreId>) -> bool {
-        let membership = self.raft.metrics().borrow().membership_config.clone();
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
 
         // A map that was fetched from another node can have newer voters than the log.
         self.is_diverged()
@@ -100,7 +101,7 @@ impl Inner {
 
     /// The current term, and the last entry of the log.
     pub(crate) fn last_entry(&self) -> (u64, Option<LogId>) {
-        (self.raft.metrics().borrow().current_term, self.log.last_id())
+        (self.raft.metrics().borrow_watched().current_term, self.log.last_id())
     }
 
     /// Makes this node the only voter, as if a leader of `term` had sent that membership. Raft uses a membership
@@ -137,17 +138,18 @@ impl Inner {
         let mut nodes: BTreeMap<u64, NodeInfo> =
             current.nodes().map(|(id, info)| (*id, info.clone())).collect();
         nodes.insert(self.me.0, self.info.clone());
-        let membership = Membership::new(vec![BTreeSet::from([self.me.0])], nodes);
+        let voters = vec![BTreeSet::from([self.me.0])];
+        let membership = Membership::new(voters, nodes).map_err(|error| error.to_string())?;
 
         let vote = Vote::new_committed(term, NO_NODE);
-        let log_id = LogId::new(CommittedLeaderId::new(term, NO_NODE), last.map_or(0, |last| last.index + 1));
+        let log_id = LogId::new(vote.leader_id, last.map_or(0, |last| last.index + 1));
 
         let is_accepted = if leads_to_newest {
             let entry = Entry { log_id, payload: EntryPayload::Membership(membership) };
             let request =
                 AppendEntriesRequest { vote, prev_log_id: last, entries: vec![entry], leader_commit: None };
             let answer = self.raft.append_entries(request).await.map_err(|error| error.to_string())?;
-            answer.is_success()
+            answer.is_ok()
         } else {
             let snapshot = snapshot_of(&newest, log_id, membership).map_err(|error| error.to_string())?;
             let answer = self.raft.install_full_snapshot(vote, snapshot).await;
@@ -159,7 +161,9 @@ impl Inner {
 
         // This node's log is now the cluster's history, so the node may take part in elections again.
         self.set_diverged(false);
-        Ok(())
+        // Without this, openraft would first wait for the lease of the leader that the entry claims to come from.
+        let with_pre_vote = false;
+        self.raft.trigger().elect(with_pre_vote).await.map_err(|error| error.to_string())
     }
 
     /// Returns whether this node's snapshot and log, with its uncommitted entries, contain all changes of `map`.
