@@ -1,7 +1,9 @@
 //! Elections of the Raft leader, and transfers of its leadership.
 
 use crate::Bootstrap;
+use crate::change::{Proposal, RequestId};
 use crate::leadership::PreVote;
+use crate::message::ProposeReply;
 use crate::pace::PacedInstant;
 use crate::repair_tests::{stop_all, until};
 use crate::test_network::{Machine, TestNetwork};
@@ -44,6 +46,24 @@ async fn a_candidate_that_wins_during_its_next_pre_vote_knows_that_it_leads() {
     let round = PreVote { term: winner.status().term + 1, began: PacedInstant::now() };
     *winner.0.last_pre_vote.lock() = Some(round);
     assert!(winner.0.leads());
+    stop_all(&mut machines).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_lease_has_run_out_renews_it_for_a_proposal() {
+    let network = TestNetwork::new();
+    let mut machines = three_at_version(&network, 7).await;
+    let [leading, second, third] = [0, 1, 2].map(|role| &machines[(leader(&machines) + role) % 3]);
+    for follower in [second, third] {
+        follower.control().0.take_part_in_elections(false);
+    }
+    network.set_cut(leading, &[second, third], true);
+    until("the lease ends", || !leading.control().0.leads_a_majority()).await;
+
+    network.set_cut(leading, &[second, third], false);
+    let id = RequestId { store: leading.store_id, boot: 0, number: 1 };
+    let reply = leading.control().0.propose_here(&Proposal { id, changes: vec![create("jobs")] }).await;
+    assert!(matches!(reply, ProposeReply::Applied(_)), "{reply:?}");
     stop_all(&mut machines).await;
 }
 

@@ -30,6 +30,8 @@ pub(crate) struct LogStore {
     log: Arc<Mutex<Log>>,
     /// The last entry that the snapshot on disk covers.
     snapshots: watch::Receiver<Option<LogId>>,
+    /// Held while a thread waits for appended entries to become durable.
+    syncing: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -88,7 +90,7 @@ impl LogStore {
 
         let log =
             Log { entries, purged, vote: log_tree.get_json(VOTE)?, committed: log_tree.get_json(COMMITTED)? };
-        Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)), snapshots })
+        Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)), snapshots, syncing: Arc::default() })
     }
 
     /// Returns all entries that have not been purged.
@@ -242,10 +244,11 @@ impl RaftLogStorage<Types> for LogStore {
         let commit = self.log_tree.write(&batch, Durability::Synced).await?;
         self.log.lock().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
 
-        tokio::task::spawn_blocking(move || {
-            let durable = commit.wait().map_err(io::Error::other);
-            log_tree.record_sync_latency(began);
-            callback.io_completed(durable);
+        // A leader goes on appending while its own disk hangs, and those appends must not each block a thread.
+        let syncing = Arc::clone(&self.syncing);
+        tokio::spawn(async move {
+            let _turn = syncing.lock().await;
+            callback.io_completed(log_tree.wait_until_durable(commit, began).await);
         });
         Ok(())
     }

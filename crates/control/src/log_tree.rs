@@ -185,13 +185,18 @@ impl LogTree {
     pub(crate) async fn write_synced(&self, batch: &Batch) -> io::Result<()> {
         let began = Instant::now();
         let commit = self.write(batch, Durability::Synced).await?;
+        self.wait_until_durable(commit, began).await
+    }
+
+    /// Waits, on a thread that may block, for a write that started at `began`, and records its latency.
+    pub(crate) async fn wait_until_durable(&self, commit: Commit, began: Instant) -> io::Result<()> {
         let waited = tokio::task::spawn_blocking(move || commit.wait()).await;
         self.record_sync_latency(began);
         waited.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// Records the latency of a write that started at `began` and has just become durable.
-    pub(crate) fn record_sync_latency(&self, began: Instant) {
+    fn record_sync_latency(&self, began: Instant) {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         // A slow sync raises the estimate at once, while fast ones lower it gradually.
         let updated = |before: u64| Some(took.max(lowered(before)));

@@ -9,6 +9,7 @@ use crate::message::{Call, ProposeReply, decode, encode_call};
 use crate::raft::Raft;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
+use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
 use std::sync::atomic::Ordering::Relaxed;
@@ -166,8 +167,14 @@ impl Inner {
     /// Proposes to the local Raft instance, or returns `NotLeader` if this node is not the leader.
     pub(super) async fn propose_here(&self, proposal: &Proposal) -> ProposeReply {
         let timeout = self.timeout_for_change(ATTEMPT_TIMEOUT);
-        let written = tokio::time::timeout(timeout, write(&self.raft, proposal.clone())).await;
-        written.unwrap_or_else(|_| no_majority())
+        let writing = async {
+            // openraft refuses proposals until a majority has confirmed the leader, even just after its election.
+            if self.leads() && !self.leads_a_majority() {
+                drop(self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await);
+            }
+            write(&self.raft, proposal.clone()).await
+        };
+        tokio::time::timeout(timeout, writing).await.unwrap_or_else(|_| no_majority())
     }
 }
 

@@ -75,11 +75,19 @@ pub(crate) fn next_step(
 
     let chosen = choose(map, view, me, nodes, voters);
     let is_alive = |store: &&StoreId| view.is_alive(**store);
+    // A successor that is to lose its vote too could hand the leadership straight back.
+    let successor = voters.intersection(&chosen).find(is_alive).copied();
+
+    // A node that has lost its vote can be elected for as long as it does not know that this change is committed.
+    if !voters.contains(&me)
+        && let Some(successor) = successor
+    {
+        return Some(VoterStep::Yield(successor));
+    }
+
     let has_live_majority = |list: &BTreeSet<StoreId>| list.iter().filter(is_alive).count() > list.len() / 2;
     if chosen != *voters && has_live_majority(&chosen) && has_live_majority(voters) {
         let loses_vote = voters.contains(&me) && !chosen.contains(&me);
-        // A successor that is to lose its vote too could hand the leadership straight back.
-        let successor = voters.intersection(&chosen).find(is_alive).copied();
         return Some(match (loses_vote, successor) {
             (false, _) => VoterStep::Vote(chosen),
             (true, Some(successor)) => VoterStep::Yield(successor),
@@ -256,6 +264,13 @@ mod tests {
         assert_eq!(step(&leaving(&[1, 2]), &alive, &nodes, &[1, 2, 3]), Some(VoterStep::Yield(StoreId(3))));
         let with_leader = Some(VoterStep::Vote(set(&[1, 4, 5, 6])));
         assert_eq!(step(&leaving(&[1, 2, 3]), &alive, &nodes, &[1, 2, 3]), with_leader);
+    }
+
+    #[test]
+    fn a_leader_that_was_elected_without_a_vote_hands_over() {
+        let nodes = [1, 2, 3, 4];
+        let next = step(&map(4), &view(&nodes, &[]), &nodes, &[2, 3, 4]);
+        assert_eq!(next, Some(VoterStep::Yield(StoreId(2))));
     }
 
     #[test]
