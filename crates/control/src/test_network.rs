@@ -55,6 +55,7 @@ struct Wires {
     cut: BTreeSet<(StoreId, StoreId)>,
     /// If set, only calls of this kind, such as `Vote`, are delivered.
     only: Option<&'static str>,
+    drops_heartbeats: bool,
     /// The kinds of all calls that have been sent.
     kinds: BTreeSet<String>,
     /// The source of random delays and losses, while fault injection is on.
@@ -128,7 +129,7 @@ impl TestNetwork {
             store_id: StoreId(store),
             port: 7000,
             replaces: false,
-            version: crate::PROTOCOL,
+            version: crate::MIGRATED_VERSION,
             dir,
             running: None,
             network: self.clone(),
@@ -204,6 +205,10 @@ impl TestNetwork {
     /// Returns the names of all calls that have been sent, such as `Vote`.
     pub(super) fn kinds_of_calls(&self) -> BTreeSet<String> {
         self.wires.lock().kinds.clone()
+    }
+
+    pub(super) fn set_drops_heartbeats(&self, drops_heartbeats: bool) {
+        self.wires.lock().drops_heartbeats = drops_heartbeats;
     }
 
     fn at(&self, from: StoreId, address: &str) -> Option<Running> {
@@ -300,6 +305,7 @@ impl Machine {
             sentinel: String::new(),
             resp_replica: String::new(),
             synced_at_open,
+            stored_version: self.version,
             stress: false,
             eager_planner: false,
         })
@@ -385,6 +391,9 @@ impl TestLinks {
 
 impl Links for TestLinks {
     fn send(&self, to: StoreId, body: Bytes) {
+        if self.network.wires.lock().drops_heartbeats {
+            return;
+        }
         if let Some(running) = self.peer(to) {
             running.control.handle_message(self.me, &body);
         }

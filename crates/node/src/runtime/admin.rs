@@ -3,7 +3,6 @@
 
 use super::status::state_word;
 use super::{Cluster, NodeStatus};
-use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Change, ControlError, Map, NodeState, Recovery, StopDecision};
 use kvorum_sync::StoreId;
@@ -93,10 +92,9 @@ impl Nodes {
     /// Lets a leaving node stay. The cluster then gives it replicas again.
     ///
     /// # Errors
-    /// As [`Nodes::drain`]; [`Error::Invalid`] before cluster version 5.
+    /// As [`Nodes::drain`].
     pub async fn cancel_removal(&self, name: &str) -> Result<()> {
         let cluster = self.current_cluster().await?;
-        Feature::CancelledRemovals.check(cluster.control.map().cluster_version())?;
 
         // A node that has never seen its removal would not know that it has missed writes to available namespaces.
         let store = store_named(&cluster.control.map(), name)?;
@@ -161,8 +159,8 @@ impl Nodes {
     }
 
     /// Succeeds if the node may stop, like [`Nodes::may_stop`], and also reserves that permission, so that other nodes do
-    /// not get it at the same time. Returns whether it is reserved, which an old cluster version does not support.
-    pub(crate) async fn reserve_stop(&self, name: &str) -> Result<bool> {
+    /// not get it at the same time.
+    pub(crate) async fn reserve_stop(&self, name: &str) -> Result<()> {
         let control = &self.cluster()?.control;
         let store = store_named(&control.map(), name)?;
         let decision = control.request_stop(store).await.map_err(control_error)?;
@@ -172,8 +170,7 @@ impl Nodes {
         }
 
         match decision {
-            StopDecision::Granted => Ok(true),
-            StopDecision::Unreserved => Ok(false),
+            StopDecision::Granted => Ok(()),
             StopDecision::Refused(obstacles) => Err(refusal_to_stop(name, &obstacles)),
         }
     }
