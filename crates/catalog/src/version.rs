@@ -29,6 +29,8 @@ pub enum Feature {
     WholeStandbys,
     /// The definitions of the indexes that a flush has dropped, for a rewind.
     FlushedIndexes,
+    /// The control plane's pre-votes, and its requests to take over the leadership.
+    OrderlyElections,
 }
 
 impl Feature {
@@ -41,6 +43,7 @@ impl Feature {
             Feature::StagedReplication => (7, "changing the replication of an available namespace"),
             Feature::WholeStandbys => (7, "a history or a standby with volatile-lru"),
             Feature::FlushedIndexes => (7, "rewinding the indexes of a flushed namespace"),
+            Feature::OrderlyElections => (7, "a pre-vote or a transfer of the control plane's leadership"),
         }
     }
 

@@ -10,6 +10,7 @@ use crate::raft::{Snapshot, Types, Vote};
 use crate::raft_message::{Append, AppendReply, Candidacy, SnapshotReply};
 use crate::snapshot_transfer;
 use bytes::Bytes;
+use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use openraft::Instant;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -103,7 +104,7 @@ pub(crate) struct Network {
 impl Network {
     /// Returns whether all nodes understand pre-votes and requests to take over the leadership.
     fn has_orderly_elections(&self) -> bool {
-        self.maps.borrow().cluster_version() >= 7
+        Feature::OrderlyElections.is_in(self.maps.borrow().cluster_version())
     }
 }
 
