@@ -31,6 +31,8 @@ pub enum Feature {
     FlushedIndexes,
     /// The namespace setting `expiry import`.
     ImportHolds,
+    /// The control plane's pre-votes, and its requests to take over the leadership.
+    OrderlyElections,
 }
 
 impl Feature {
@@ -44,6 +46,7 @@ impl Feature {
             Feature::WholeStandbys => (7, "a history or a standby with volatile-lru"),
             Feature::FlushedIndexes => (7, "rewinding the indexes of a flushed namespace"),
             Feature::ImportHolds => (7, "the setting expiry import"),
+            Feature::OrderlyElections => (7, "a pre-vote or a transfer of the control plane's leadership"),
         }
     }
 

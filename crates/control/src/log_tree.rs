@@ -3,7 +3,7 @@
 //! ```text
 //! log/ index (u64, big-endian)   an entry, as JSON
 //! vote · committed · purged      openraft's values, as JSON
-//! snapshot                       header length (u32, little-endian) · header: openraft's metadata as JSON ·
+//! snapshot                       header length (u32, little-endian) · header: `SnapshotHeader` as JSON ·
 //!                                the state as JSON
 //! fetched                        the newest map that came from another node instead of the log, as JSON
 //! founding                       the cluster that has admitted this node, until the log has it, as JSON
@@ -185,13 +185,18 @@ impl LogTree {
     pub(crate) async fn write_synced(&self, batch: &Batch) -> io::Result<()> {
         let began = Instant::now();
         let commit = self.write(batch, Durability::Synced).await?;
+        self.wait_until_durable(commit, began).await
+    }
+
+    /// Waits, on a thread that may block, for a write that started at `began`, and records its latency.
+    pub(crate) async fn wait_until_durable(&self, commit: Commit, began: Instant) -> io::Result<()> {
         let waited = tokio::task::spawn_blocking(move || commit.wait()).await;
         self.record_sync_latency(began);
         waited.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// Records the latency of a write that started at `began` and has just become durable.
-    pub(crate) fn record_sync_latency(&self, began: Instant) {
+    fn record_sync_latency(&self, began: Instant) {
         let took = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
         // A slow sync raises the estimate at once, while fast ones lower it gradually.
         let updated = |before: u64| Some(took.max(lowered(before)));

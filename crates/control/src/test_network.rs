@@ -56,6 +56,8 @@ struct Wires {
     /// If set, only calls of this kind, such as `Vote`, are delivered.
     only: Option<&'static str>,
     drops_heartbeats: bool,
+    /// The kinds of all calls that have been sent.
+    kinds: BTreeSet<String>,
     /// The source of random delays and losses, while fault injection is on.
     dice: Option<fastrand::Rng>,
     /// The time that each call takes, and what each of its bytes adds to that.
@@ -198,6 +200,11 @@ impl TestNetwork {
     /// Delivers only calls of this kind, identified by the name in their encoding; `None` delivers all again.
     pub(super) fn set_only(&self, kind: Option<&'static str>) {
         self.wires.lock().only = kind;
+    }
+
+    /// Returns the names of all calls that have been sent, such as `Vote`.
+    pub(super) fn kinds_of_calls(&self) -> BTreeSet<String> {
+        self.wires.lock().kinds.clone()
     }
 
     pub(super) fn set_drops_heartbeats(&self, drops_heartbeats: bool) {
@@ -395,6 +402,8 @@ impl Links for TestLinks {
     fn call(&self, to: StoreId, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>> {
         let (from, network) = (self.me, self.network.clone());
         let peer = self.peer(to);
+        let kind = body.split(|byte| *byte == b'"').nth(1).unwrap_or_default();
+        network.wires.lock().kinds.insert(String::from_utf8_lossy(kind).into_owned());
         let Wires { round_trip, byte_time, .. } = *network.wires.lock();
         let delay = round_trip + byte_time * body.len() as u32;
         Box::pin(async move {
