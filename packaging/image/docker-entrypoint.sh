@@ -41,6 +41,14 @@ if ! (shift && may_set_password "$@"); then
   [ ! -e /redis-stack.conf ] || refuse /redis-stack.conf
 fi
 
+case "${REDIS_TLS_ENABLED:-}${VALKEY_TLS_ENABLED:-} $*" in
+*' --tls-port '* | *.conf*) ;;
+yes* | true* | 1*)
+  echo "This image does not read REDIS_TLS_ENABLED or VALKEY_TLS_ENABLED: pass --tls-port and the other directives of TLS." >&2
+  exit 1
+  ;;
+esac
+
 if [ "$(id -u)" -eq 0 ]; then
   # A volume may belong to root. A file that is mounted read-only cannot be changed, and is no reason to stop.
   find /data ! -user redis -exec chown -h redis {} + || true

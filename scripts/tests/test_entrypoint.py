@@ -47,5 +47,11 @@ def test_a_password_that_nothing_reads_stops_the_start(programs: Path, variable:
         assert arguments(programs, *accepted, **{variable: "secret"}) == accepted
 
 
+def test_a_request_for_tls_that_nothing_reads_stops_the_start(programs: Path) -> None:
+    assert start(programs, "redis-server", REDIS_TLS_ENABLED="yes").returncode == 1
+    assert arguments(programs, "--tls-port", "1", REDIS_TLS_ENABLED="yes") == ["--tls-port", "1"]
+    assert start(programs, "redis-server", REDIS_TLS_ENABLED="no").returncode == 0
+
+
 def test_the_files_of_the_server_are_private(programs: Path) -> None:
     assert start(programs, "redis-server").stdout.split() == ["0077"]

@@ -100,7 +100,8 @@ pub(super) fn has_older_copy_on_top(data: &Path) -> Result<bool, String> {
     let present = opening(data)?;
     let recorded =
         recorded_openings(data).map_err(|error| format!("cannot read {}: {error}", data.display()))?;
-    Ok(recorded.contains(&present) && recorded.iter().any(|number| *number > present))
+    // An operator who confirms the loss of the log deletes the count.
+    Ok(present > 0 && recorded.iter().any(|number| *number > present))
 }
 
 fn recorded_openings(data: &Path) -> io::Result<Vec<u64>> {

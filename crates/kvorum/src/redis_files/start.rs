@@ -124,11 +124,12 @@ impl RedisFiles {
         let data = &settings.data;
         let Some((source, others)) = used.split_first() else { return Ok(()) };
 
+        let is_mixed = known::has_older_copy_on_top(data)?;
         match known::saved_fingerprint(data, source)? {
-            Some(saved) if saved == known::fingerprint(source)? && !known::has_older_copy_on_top(data)? => {}
+            Some(saved) if saved == known::fingerprint(source)? && !is_mixed => {}
             Some(_) if self.server.is_some() => return self.replace_store(settings, used),
-            Some(_) if known::is_known(data, source)? => {
-                return Err(self.ambiguity(data, source, "someone has put back or copied"));
+            _ if is_mixed => {
+                return Err(self.ambiguity(data, source, "an older copy has been put over the store and"));
             }
             _ if !known::is_known(data, source)? => {
                 return Err(self.ambiguity(data, source, "another program has written"));

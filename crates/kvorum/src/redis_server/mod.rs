@@ -67,7 +67,8 @@ pub(crate) fn information(arguments: &[String]) -> Option<String> {
 fn refuse_unread_protection(configuration: &Configuration, translation: &Translation) -> Result<(), String> {
     let has = |directive| configuration.value(directive).map(|value| value.is_some());
     let has_users = has("aclfile")? || !translation.users.is_empty();
-    let has_login = has("requirepass")? || has_users;
+    let has_default = translation.users.lines().any(|line| line.starts_with("user default "));
+    let has_login = has("requirepass")? || has("aclfile")? || has_default;
 
     for (variable, directive, is_given) in [
         ("KVORUM_REQUIREPASS", "requirepass", has_login),

@@ -167,9 +167,10 @@ impl Settings {
         let file = sources.file.as_ref().map_or(Ok(Vec::new()), |file| file::read(file))?;
         settings.apply(&file)?;
         let environment = read_environment(&sources.environment)?;
-        refuse_clearing(&file, &environment)?;
+        let flags = read_flags(&sources.flags)?;
+        refuse_clearing(&file, &environment, &flags)?;
         settings.apply(&environment)?;
-        settings.apply(&read_flags(&sources.flags)?)?;
+        settings.apply(&flags)?;
 
         if let Some(file) = &settings.requirepass_file {
             let password = secrets::read_password(file)
@@ -282,10 +283,17 @@ fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assign
 
 /// Fails if an empty variable would clear a value of the file, such as the password or the peers. A unit or a compose file
 /// produces such a variable by mistake, when it passes on one that is unset.
-fn refuse_clearing(file: &[Assignment], environment: &[Assignment]) -> Result<(), SettingsError> {
+fn refuse_clearing(
+    file: &[Assignment],
+    environment: &[Assignment],
+    flags: &[Assignment],
+) -> Result<(), SettingsError> {
     let is_in_file =
         |name: &str| file.iter().any(|given| given.setting.name == name && !given.value.is_empty());
-    let clears = |variable: &&Assignment| variable.value.is_empty() && is_in_file(variable.setting.name);
+    let is_flag = |name: &str| flags.iter().any(|given| given.setting.name == name);
+    let clears = |variable: &&Assignment| {
+        variable.value.is_empty() && is_in_file(variable.setting.name) && !is_flag(variable.setting.name)
+    };
 
     let Some(variable) = environment.iter().find(clears) else { return Ok(()) };
     let problem = "the variable is empty, and would clear the value in the settings file: unset it, or remove that value";

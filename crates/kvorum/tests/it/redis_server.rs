@@ -109,6 +109,9 @@ fn a_variable_that_asks_for_protection_is_not_ignored() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(variable), "{output:?}");
     }
 
+    let output = run(directory.server("--dir absent --user app on >a").env("KVORUM_REQUIREPASS", "secret"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("KVORUM_REQUIREPASS"), "{output:?}");
+
     // A health check in the same container needs the variable.
     Server::start(directory.server("--requirepass secret").env("KVORUM_REQUIREPASS", "secret"));
 }
@@ -173,7 +176,9 @@ fn a_store_with_lasting_users_is_not_opened_unasked() {
     let node = crate::process::Node::start(&directory.path("kvorum-data"), &[]);
     node.connect().call(&["ACL", "SETUSER", "default", ">stored"]);
     node.kill();
-    directory.assert_refused("", "restricts the user `default`");
+    for options in ["", "--user default on nopass ~* +@all"] {
+        directory.assert_refused(options, "restricts the user `default`");
+    }
 
     // As in Redis, a password that a client gives this server ends with it.
     let server = directory.start("--requirepass configured");

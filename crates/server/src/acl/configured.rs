@@ -20,8 +20,8 @@ const TWO_PASSWORDS: &str = "the line for `default` in the users file lacks the 
      remove one of the two";
 
 const WOULD_OPEN: &str = "the store restricts the user `default`, but the configuration does not, and each start has only the \
-     configured users. Give it `requirepass`, `aclfile` or `user` directives, which ACL LIST shows if the store is served with \
-     `kvorum --data`; or to open the server, pass --user default on nopass '~*' '&*' +@all";
+     configured users. Give `default` a password in the configuration, and add the other users, which ACL LIST shows if the store is \
+     served with `kvorum --data`. To open the server, remove that password after one start";
 
 /// Changes to users: the new rules by user name, or `None` to delete the user.
 pub(crate) type Rows = BTreeMap<Text, Option<Text>>;
@@ -283,10 +283,12 @@ impl Configured {
         draft.origin_of_default.password.clone_from(&self.password);
         draft.load(self.users.as_ref().unwrap_or(&FileUsers::new()), |_| true);
 
-        let is_restricted =
-            table.stored(DEFAULT).is_some_and(|user| user.text() != User::with_all_rights(None).text());
-        let is_lasting = !record.is_some_and(|record| record.has_replaced_users);
-        if is_restricted && is_lasting && draft.default.is_none() && self.password.is_none() {
+        let is_unrestricted = |user: &User| user.text() == User::with_all_rights(None).text();
+        let opens_default = table.stored(DEFAULT).is_some_and(|stored| match &draft.default {
+            Some(line) => line.is_open() && !stored.is_open(),
+            None => self.password.is_none() && !is_unrestricted(stored),
+        });
+        if opens_default && !record.is_some_and(|record| record.has_replaced_users) {
             return Err(WOULD_OPEN.to_owned());
         }
         Ok(draft.rows())

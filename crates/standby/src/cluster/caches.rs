@@ -56,20 +56,22 @@ impl Site {
         }
 
         for info in self.namespaces().list() {
+            let mut consequence = "missing or outdated there";
             let reason = match info.settings.eviction {
                 _ if is_available(&info.settings) => "is an available one",
                 Eviction::VolatileLru if is_unreplicated_cache(&info.settings) => {
                     "has volatile-lru, and the upgrade of both clusters is not finalized"
                 }
                 Eviction::AllKeysLru if info.settings.bytes_max.is_none() => {
+                    consequence = "deleted on both sides";
                     "has allkeys-lru, and no max-size that would make it a cache"
                 }
                 _ => continue,
             };
             if self.has_keys(info.id).await? {
                 return Ok(Some(format!(
-                    "the standby lacks the keys of namespace {}, which {reason}. To accept that they are missing \
-                     or outdated there, add FORCE",
+                    "the standby lacks the keys of namespace {}, which {reason}. To accept that they are \
+                     {consequence}, add FORCE",
                     info.name
                 )));
             }

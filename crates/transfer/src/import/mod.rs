@@ -140,7 +140,7 @@ impl<'i> Import<'i> {
         let already_imported = writer.ledger.state.counts.read;
         writer.begin(survey.has_commands, self.observer)?;
         if survey.has_commands && already_imported < survey.items {
-            writer.begin_replay()?;
+            writer.begin_replay(self.observer)?;
         }
 
         let mut progress = Progress::new("importing", Some(survey.items));

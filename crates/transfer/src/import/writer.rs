@@ -105,10 +105,10 @@ impl<'o> Writer<'o> {
 
     /// Prepares the target for commands: holds expiry in the claimed namespaces, and opens the replayer at the position
     /// that the target stores.
-    pub(super) fn begin_replay(&mut self) -> Result<()> {
+    pub(super) fn begin_replay(&mut self, observer: &dyn Observer) -> Result<()> {
         let state = &self.ledger.state;
         for namespace in &state.held {
-            self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
+            self.loader.time_floor = hold(&mut self.loader.client, namespace, observer)?;
         }
 
         // The first namespace has the key with the position.

@@ -90,7 +90,7 @@ impl<'t> Target<'t> {
 
         // The claim is saved before the namespace is changed, so that a later run knows of it after a crash.
         self.save()?;
-        self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
+        self.loader.time_floor = hold(&mut self.loader.client, namespace, self.observer)?;
         self.held.insert(namespace.to_owned());
 
         if !self.state.bookmark.place(&mut self.loader.client, namespace)? {

@@ -6,6 +6,7 @@ use super::own_keys::PROBE_PREFIX;
 use crate::clock;
 use crate::data::batch::Batch;
 use crate::error::{Context as _, Error, Result, fail};
+use crate::report::Observer;
 use std::time::Duration;
 
 /// The number of keys that test whether the leaders of a namespace have received the setting.
@@ -30,13 +31,17 @@ pub(crate) fn require_empty(client: &mut Client, namespace: &str) -> Result<()> 
 
 /// Stops keys from expiring in a namespace and other clients from writing to it, and checks with probe keys that this
 /// has taken effect. Returns a time that has passed, but at which no key expires until [`release`].
-pub(crate) fn hold(client: &mut Client, namespace: &str) -> Result<u64> {
+pub(crate) fn hold(client: &mut Client, namespace: &str, observer: &dyn Observer) -> Result<u64> {
     // Before cluster version 7 is finalized, the server can only hold expiry.
     let is_exclusive = client.retry(namespace, Connection::become_import_source)?
         && refusable(client.ask(&[b"NAMESPACE", b"SET", namespace.as_bytes(), b"expiry", b"import"]))?
             .is_ok();
     if !is_exclusive {
         set_expiry(client, namespace, "held")?;
+        observer.note(&format!(
+            "warning: other clients can write to namespace {namespace}, and would lose those writes: to prevent that, finalize \
+             the upgrade of the target, and allow this user CLIENT IMPORT-SOURCE"
+        ));
     }
 
     let floor = client.time_ms()? + 1;

@@ -262,6 +262,22 @@ fn an_archive_that_is_extracted_over_the_directory_is_restored() {
     assert_eq!(directory.cli("get k"), "archived");
 }
 
+/// The store of such an archive can have writes that its dump lacks.
+#[test]
+fn an_archive_of_a_killed_server_that_is_extracted_over_the_directory_is_refused() {
+    let directory = Directory::new();
+    let archive = Directory::new();
+    let server = directory.start("");
+    directory.cli("save");
+    drop(server);
+    fs::remove_file(directory.path("s")).unwrap();
+    copy_directory(&directory.path("."), &archive.path("."));
+
+    assert!(directory.start("").stop(Signal::TERM));
+    copy_directory(&archive.path("."), &directory.path("."));
+    directory.assert_refused("", "an older copy has been put over the store");
+}
+
 #[test]
 fn writes_that_redis_has_added_to_the_log_are_loaded() {
     let options = "--appendonly yes";
