@@ -10,6 +10,7 @@ use crate::repair_tests::stop_all;
 use crate::test_network::{Machine, TestNetwork, peers};
 use crate::tests::{create, has};
 use crate::{Bootstrap, MIGRATED_VERSION};
+use std::time::Duration;
 
 /// Returns three stopped nodes whose stores and map have version 5, and whose log has not been compacted.
 async fn old_cluster(network: &TestNetwork) -> Vec<Machine> {
@@ -96,7 +97,7 @@ async fn a_node_stops_if_release_0_5_serves_at_an_older_version() {
     let heartbeat = Heartbeat { protocol: 6, stored_version: 5, ..Heartbeat::default() };
     control.handle_message(machines[1].store_id, &encode(&heartbeat).unwrap());
 
-    let why = control.removed().await;
+    let why = tokio::time::timeout(Duration::from_secs(60), control.removed()).await.expect("it stops");
     assert!(why.contains("`b` runs release 0.5.0") && why.contains("--finalize"), "{why}");
     assert_eq!(control.migration_obstacle(), Some(why.as_str()));
     assert!(!control.must_migrate_store());
