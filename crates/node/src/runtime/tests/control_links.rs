@@ -100,6 +100,7 @@ impl Node {
         let info = NodeInfo {
             name: self.name.clone(),
             peer: self.address.clone(),
+            protocol: kvorum_control::PROTOCOL,
             founding_version: NEWEST,
             ..NodeInfo::default()
         };
