@@ -1,9 +1,8 @@
-//! The leadership of the Raft group: who has it, how the leader keeps it, and how it is handed over.
+//! The leadership of the Raft group: who has it, how the leader keeps it, and how it is transferred.
 
 use super::Inner;
 use crate::detector::HEARTBEAT_EVERY_MICROS;
-use crate::pace::{self, PacedInstant};
-use crate::raft::{LEASE, Metrics};
+use crate::pace::{self, LEASE, PacedInstant};
 use kvorum_catalog::reach;
 use kvorum_sync::StoreId;
 use openraft::Instant;
@@ -13,23 +12,6 @@ use std::time::Duration;
 
 /// The timeout for another voter to take over the leadership: two elections.
 const YIELD_WITHIN: Duration = Duration::from_secs(4);
-
-/// A round in which this node has asked whether the other voters would elect it.
-#[derive(Clone, Copy)]
-pub(crate) struct PreVote {
-    /// The term in which the node would stand.
-    pub(crate) term: u64,
-    pub(crate) began: PacedInstant,
-}
-
-impl PreVote {
-    /// Returns whether the node still looks for a new leader: since this round, it has neither heard from one, nor
-    /// entered a later term, nor become the leader through late votes of its current term.
-    fn is_unresolved(self, metrics: &Metrics) -> bool {
-        let has_heard = metrics.last_leader_contact.is_some_and(|heard| *heard >= self.began);
-        !has_heard && self.term > metrics.current_term && metrics.current_leader != Some(metrics.id)
-    }
-}
 
 impl Inner {
     /// Returns the Raft leader as far as this node knows; `None` if the local openraft has stopped.

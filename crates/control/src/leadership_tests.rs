@@ -2,9 +2,9 @@
 
 use crate::Bootstrap;
 use crate::change::{Proposal, RequestId};
-use crate::leadership::PreVote;
 use crate::message::ProposeReply;
 use crate::pace::PacedInstant;
+use crate::pre_vote::PreVote;
 use crate::repair_tests::{stop_all, until};
 use crate::test_network::{Machine, TestNetwork};
 use crate::tests::{create, has, leader, three_at_version};

@@ -53,6 +53,7 @@ mod pace;
 mod pieces;
 mod placement;
 mod planner;
+mod pre_vote;
 mod propose;
 mod protocol;
 mod raft;
@@ -133,8 +134,8 @@ pub use message::{answer_while_starting, may_be_replaced};
 use moved_nodes::NewAddress;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use raft::Raft;
 use raft_message::AppendReply;
+use state_machine::Raft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -224,7 +225,7 @@ struct Inner {
     ahead: watch::Sender<Option<(StoreId, u64)>>,
     log_tree: Arc<log_tree::LogTree>,
     raft: Raft,
-    last_pre_vote: Arc<Mutex<Option<leadership::PreVote>>>,
+    last_pre_vote: Arc<Mutex<Option<pre_vote::PreVote>>>,
     incoming_snapshot: Mutex<snapshot_transfer::IncomingSnapshot>,
     maps: watch::Receiver<Arc<Map>>,
     /// Holds the map channel open until shutdown. After a storage error openraft stops permanently and drops
@@ -447,7 +448,9 @@ impl Control {
                 Call::TransferLeader(request) => {
                     encode(&raft.handle_transfer_leader(request).await.map_err(|error| error.to_string())?)
                 }
-                Call::Snapshot(chunk) => encode(&self.0.receive_snapshot_chunk(chunk).await?),
+                Call::Snapshot(chunk) => {
+                    encode(&snapshot_transfer::receive(raft, &self.0.incoming_snapshot, chunk).await?)
+                }
                 Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
                 Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
                 Call::Map => encode(&*self.0.map()),

@@ -1,11 +1,11 @@
 //! The control plane's networking: a small trait that the transport implements, and openraft's network on top
 //! of it.
 
-use crate::leadership::PreVote;
 use crate::log_store::LogStore;
 use crate::map::{ClusterId, Map, NodeInfo};
 use crate::message::{Call, decode, encode_call};
 use crate::pace::{self, PacedInstant};
+use crate::pre_vote::PreVote;
 use crate::raft::{Snapshot, Types, Vote};
 use crate::raft_message::{Append, AppendReply, Candidacy, SnapshotReply};
 use crate::snapshot_transfer;
@@ -93,15 +93,29 @@ const RETRY_AFTER: Duration = Duration::from_millis(150);
 /// Makes openraft's connections.
 #[derive(Clone)]
 pub(crate) struct Network {
-    pub(crate) links: Arc<dyn Links>,
-    pub(crate) log: LogStore,
+    links: Arc<dyn Links>,
+    log: LogStore,
     /// Whether this node has diverged. It then makes no calls, even if openraft still considers it the leader.
-    pub(crate) diverged: Arc<AtomicBool>,
-    pub(crate) maps: watch::Receiver<Arc<Map>>,
-    pub(crate) last_pre_vote: Arc<Mutex<Option<PreVote>>>,
+    diverged: Arc<AtomicBool>,
+    maps: watch::Receiver<Arc<Map>>,
+    last_pre_vote: Arc<Mutex<Option<PreVote>>>,
 }
 
 impl Network {
+    pub(crate) fn new(
+        links: Arc<dyn Links>,
+        log: LogStore,
+        diverged: Arc<AtomicBool>,
+        maps: watch::Receiver<Arc<Map>>,
+    ) -> Network {
+        Network { links, log, diverged, maps, last_pre_vote: Arc::default() }
+    }
+
+    /// Returns the place where the connections record this node's latest pre-vote.
+    pub(crate) fn last_pre_vote(&self) -> Arc<Mutex<Option<PreVote>>> {
+        Arc::clone(&self.last_pre_vote)
+    }
+
     /// Returns whether all nodes understand pre-votes and requests to take over the leadership.
     fn has_orderly_elections(&self) -> bool {
         Feature::OrderlyElections.is_in(self.maps.borrow().cluster_version())

@@ -12,6 +12,7 @@ use crate::diverged::OTHER_HISTORY;
 use crate::log_tree::{FETCHED, LogTree};
 use crate::map::Map;
 use crate::message::{Call, decode, encode};
+use crate::state_machine::publish;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use std::io;
@@ -30,17 +31,6 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for storing a fetched map. After it the map is used anyway, because a node whose disk hangs must still
 /// learn where to forward requests.
 const STORE_DELAY_MAX: Duration = Duration::from_millis(500);
-
-/// Publishes a map unless a newer one is known.
-pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
-    maps.send_if_modified(|known| {
-        let is_news = map.version >= known.version && **known != *map;
-        if is_news {
-            *known = Arc::new(map.clone());
-        }
-        is_news
-    });
-}
 
 /// Publishes the stored map that an earlier run has fetched, if there is one. May block on disk I/O.
 pub(crate) fn publish_stored(log_tree: &LogTree, maps: &watch::Sender<Arc<Map>>) -> io::Result<()> {

@@ -11,12 +11,18 @@
 //! heartbeat interval   unchanged
 //! ```
 
-use crate::raft::LEASE;
 use openraft::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 use std::cell::Cell;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
+
+/// A follower waits for the leader lease (the end of this range), and then for a random time in this range,
+/// before it becomes a candidate.
+pub(crate) const ELECTION_MS: std::ops::Range<u64> = 300..450;
+
+/// For this long after a heartbeat, the leader accepts proposals and its followers refuse other candidates.
+pub(crate) const LEASE: Duration = Duration::from_millis(ELECTION_MS.end);
 
 /// Up to this latency of a durable majority acknowledgement, the configured Raft timeouts apply unchanged. A
 /// vote takes at most four times as long, when each sync has to wait for another one.

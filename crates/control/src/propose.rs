@@ -6,7 +6,7 @@ use super::{Control, Inner};
 use crate::change::{Answers, Applied, Change, Proposal, RequestId};
 use crate::decommission::name_of;
 use crate::message::{Call, ProposeReply, decode, encode_call};
-use crate::raft::Raft;
+use crate::state_machine::Raft;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
 use openraft::ReadPolicy;

@@ -2,11 +2,10 @@
 
 use crate::change::{Answers, Proposal};
 use crate::map::NodeInfo;
-use crate::state_machine::StateMachine;
+use crate::pace::ELECTION_MS;
 use openraft::SnapshotPolicy;
 use openraft::type_config::alias;
 use std::sync::Arc;
-use std::time::Duration;
 
 openraft::declare_raft_types!(
     /// The openraft types of the control plane. A node's id is its store id. The membership carries each
@@ -19,7 +18,6 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::pace::PacedRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 pub(crate) type Metrics = openraft::RaftMetrics<Types>;
 pub(crate) type Entry = alias::EntryOf<Types>;
 pub(crate) type LogId = alias::LogIdOf<Types>;
@@ -32,13 +30,6 @@ pub(crate) type Snapshot = alias::SnapshotOf<Types, Vec<u8>>;
 
 /// The timeout for a heartbeat or a message with entries, before it is extended for slow disks and links.
 const APPEND_MS: u64 = 100;
-
-/// A follower waits for the leader lease (the end of this range), and then for a random time in this range,
-/// before it becomes a candidate.
-const ELECTION_MS: std::ops::Range<u64> = 300..450;
-
-/// For this long after a heartbeat, the leader accepts proposals and its followers refuse other candidates.
-pub(crate) const LEASE: Duration = Duration::from_millis(ELECTION_MS.end);
 
 /// The number of entries between two snapshots.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 512;

@@ -1,8 +1,9 @@
 //! Splits a snapshot into chunks for sending, and joins the chunks that arrive.
 
-use super::Inner;
 use crate::raft::{Snapshot, Vote};
 use crate::raft_message::{SnapshotChunk, SnapshotHeader, SnapshotReply};
+use crate::state_machine::Raft;
+use parking_lot::Mutex;
 
 /// The size of the chunks in which a snapshot is sent.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -67,23 +68,25 @@ impl IncomingSnapshot {
     }
 }
 
-impl Inner {
-    /// Handles a chunk from the leader. The reply to the last one waits until the snapshot is durable.
-    pub(super) async fn receive_snapshot_chunk(&self, chunk: SnapshotChunk) -> Result<SnapshotReply, String> {
-        let own_vote = self.raft.with_raft_state(|state| *state.vote_ref()).await;
-        let own_vote = own_vote.map_err(|error| error.to_string())?;
-        let leader_vote = chunk.vote;
-        // A deposed leader must not interrupt the transfer of its successor.
-        if leader_vote < own_vote {
-            return Ok(SnapshotReply { vote: own_vote });
-        }
-
-        let added = self.incoming_snapshot.lock().add(chunk)?;
-        let Some(snapshot) = added else { return Ok(SnapshotReply { vote: own_vote }) };
-
-        let installed = self.raft.install_full_snapshot(leader_vote, snapshot).await;
-        Ok(SnapshotReply { vote: installed.map_err(|error| error.to_string())?.vote })
+/// Handles a chunk from the leader. The reply to the last one waits until the snapshot is durable.
+pub(crate) async fn receive(
+    raft: &Raft,
+    incoming: &Mutex<IncomingSnapshot>,
+    chunk: SnapshotChunk,
+) -> Result<SnapshotReply, String> {
+    let own_vote = raft.with_raft_state(|state| *state.vote_ref()).await;
+    let own_vote = own_vote.map_err(|error| error.to_string())?;
+    let leader_vote = chunk.vote;
+    // A deposed leader must not interrupt the transfer of its successor.
+    if leader_vote < own_vote {
+        return Ok(SnapshotReply { vote: own_vote });
     }
+
+    let added = incoming.lock().add(chunk)?;
+    let Some(snapshot) = added else { return Ok(SnapshotReply { vote: own_vote }) };
+
+    let installed = raft.install_full_snapshot(leader_vote, snapshot).await;
+    Ok(SnapshotReply { vote: installed.map_err(|error| error.to_string())?.vote })
 }
 
 #[cfg(test)]
@@ -101,7 +104,7 @@ mod tests {
     }
 
     /// Adds the chunks in this order, and returns the outcome of the last.
-    fn receive<'c>(chunks: impl IntoIterator<Item = &'c SnapshotChunk>) -> Result<Option<Vec<u8>>, String> {
+    fn join<'c>(chunks: impl IntoIterator<Item = &'c SnapshotChunk>) -> Result<Option<Vec<u8>>, String> {
         let mut incoming = IncomingSnapshot::default();
         let mut outcome = Ok(None);
         for chunk in chunks {
@@ -115,8 +118,8 @@ mod tests {
         for (bytes, count) in [(0, 1), (1, 1), (CHUNK_BYTES, 1), (CHUNK_BYTES + 1, 2), (3 * CHUNK_BYTES, 3)] {
             let chunks = chunks_of(1, bytes);
             assert_eq!(chunks.len(), count);
-            assert!(receive(&chunks) == Ok(Some(state(bytes))), "{bytes} bytes");
-            assert!(receive(&chunks[..count - 1]) == Ok(None), "{bytes} bytes");
+            assert!(join(&chunks) == Ok(Some(state(bytes))), "{bytes} bytes");
+            assert!(join(&chunks[..count - 1]) == Ok(None), "{bytes} bytes");
         }
     }
 
@@ -124,15 +127,15 @@ mod tests {
     fn repeated_chunks_and_abandoned_transfers_leave_nothing_behind() {
         let bytes = 2 * CHUNK_BYTES + 7;
         let (ours, longer) = (chunks_of(2, bytes), chunks_of(1, 5 * CHUNK_BYTES));
-        assert!(receive([&ours[0], &ours[1], &ours[1], &ours[2]]) == Ok(Some(state(bytes))));
-        assert!(receive(longer[..4].iter().chain(&ours)) == Ok(Some(state(bytes))));
+        assert!(join([&ours[0], &ours[1], &ours[1], &ours[2]]) == Ok(Some(state(bytes))));
+        assert!(join(longer[..4].iter().chain(&ours)) == Ok(Some(state(bytes))));
     }
 
     #[test]
     fn a_snapshot_with_a_gap_or_with_chunks_of_two_leaders_is_refused() {
         let (ours, theirs) = (chunks_of(2, 3 * CHUNK_BYTES), chunks_of(1, 3 * CHUNK_BYTES));
-        assert!(receive([&ours[2]]).is_err());
-        assert!(receive([&ours[0], &ours[2]]).is_err());
-        assert!(receive([&theirs[0], &theirs[1], &ours[2]]).is_err());
+        assert!(join([&ours[2]]).is_err());
+        assert!(join([&ours[0], &ours[2]]).is_err());
+        assert!(join([&theirs[0], &theirs[1], &ours[2]]).is_err());
     }
 }

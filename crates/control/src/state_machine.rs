@@ -16,6 +16,9 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 
+/// The handle of openraft, running with this state machine.
+pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+
 /// The map, with the Raft metadata that describes it.
 pub(crate) struct StateMachine {
     log_tree: Arc<LogTree>,
@@ -30,6 +33,17 @@ pub(crate) struct StateMachine {
 /// The last entry that the snapshot on disk covers. The lock is held while a snapshot is written, so that an
 /// older one built in the background cannot replace one from the leader, up to which the log has been purged.
 type Stored = Arc<tokio::sync::Mutex<watch::Sender<Option<LogId>>>>;
+
+/// Publishes a map unless a newer one is known.
+pub(crate) fn publish(maps: &watch::Sender<Arc<Map>>, map: &Map) {
+    maps.send_if_modified(|known| {
+        let is_news = map.version >= known.version && **known != *map;
+        if is_news {
+            *known = Arc::new(map.clone());
+        }
+        is_news
+    });
+}
 
 /// Writes a snapshot durably, unless a newer one is already stored. `stored` publishes the last entry that the
 /// snapshot on disk covers. Its lock is held throughout, so that an older snapshot cannot overwrite a newer one.
@@ -166,7 +180,7 @@ impl StateMachine {
     }
 
     fn publish(&self) {
-        crate::newer_map::publish(&self.maps, &self.state.map);
+        publish(&self.maps, &self.state.map);
     }
 }
 

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_elected_without_a_vote_hands_over() {
+    fn a_leader_that_was_elected_without_a_vote_transfers_leadership() {
         let nodes = [1, 2, 3, 4];
         let next = step(&map(4), &view(&nodes, &[]), &nodes, &[2, 3, 4]);
         assert_eq!(next, Some(VoterStep::Yield(StoreId(2))));

@@ -20,9 +20,9 @@ use crate::migration::Migration;
 use crate::network::Network;
 use crate::newer_map;
 use crate::planner::PlannerConfig;
-use crate::raft::{self, Raft};
+use crate::raft;
 use crate::received_claims::ReceivedClaims;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{Raft, StateMachine};
 use kvorum_catalog::tasks::spawn;
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
@@ -76,6 +76,17 @@ fn founding_peers(bootstrap: &Bootstrap) -> Vec<String> {
     // Founders compare their lists of peers, so the order must not matter.
     addresses.sort_unstable();
     addresses
+}
+
+/// Returns how far a starting node has come in finding its cluster.
+fn bootstrap_progress(parts: &ControlParts, log: &LogStore, joined: Option<JoinRecord>) -> BootstrapProgress {
+    BootstrapProgress {
+        begun: log.has_begun(),
+        has_own_data: parts.has_own_data,
+        peers: founding_peers(&parts.bootstrap),
+        known: BTreeMap::new(),
+        joined,
+    }
 }
 
 impl LoadedState {
@@ -148,22 +159,13 @@ impl Control {
         opened.check_admission(&parts, &given).await?;
         let LoadedState { log_tree, log, machine, joined, lives, diverged, map } = opened;
 
-        let begun = log.has_begun();
+        let arrival = bootstrap_progress(&parts, &log, joined);
         let diverged = Arc::new(AtomicBool::new(diverged));
-        let last_pre_vote = Arc::default();
-        let network = Network {
-            links: parts.links.clone(),
-            log: log.clone(),
-            diverged: diverged.clone(),
-            maps: maps.clone(),
-            last_pre_vote: Arc::clone(&last_pre_vote),
-        };
+        let network = Network::new(parts.links.clone(), log.clone(), diverged.clone(), maps.clone());
+        let last_pre_vote = network.last_pre_vote();
         let raft = Raft::new(parts.me.0, raft::config(parts.stress), network, log.clone(), machine).await;
         let raft = raft.map_err(io::Error::other)?;
 
-        let peers = founding_peers(&parts.bootstrap);
-        let has_own_data = parts.has_own_data;
-        let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined, has_own_data };
         let claims = ReceivedClaims::new(micros_of(&*parts.clock), parts.is_empty);
         let migration = Migration::new(&map, &maps.borrow(), parts.stored_version);
 
