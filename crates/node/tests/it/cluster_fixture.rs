@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// Splits database 0, and waits until its replicas and leaders are balanced over all nodes.
+    /// Splits database 0, and waits until every node leads one of its shards. Replicas may still move afterwards.
     pub(crate) async fn spread_shards(&self) {
         self.wait_for_leaders().await;
         self.split_groups().await;

@@ -128,8 +128,9 @@ fn a_backup_through_any_node_is_a_consistent_snapshot_of_the_cluster() {
         let world = five_nodes_with_data().await;
         let shards = |key: &[u8]| shard_of(NamespaceId::ZERO, key);
         assert_ne!(shards(b"first"), shards(b"second"));
-        let status = world.node(0).cluster_status().unwrap();
-        assert!(status.shards.iter().all(|shard| shard.members.len() == 3), "no node has everything");
+        // A group has a fourth member while one of its replicas moves.
+        let has_three = |status: &ClusterStatus| status.shards.iter().all(|shard| shard.members.len() == 3);
+        within("no node has everything", world.node(0), world.node(0).cluster_until(has_three)).await;
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let load = tokio::spawn(write_in_turn(world.node(3).clone(), Arc::clone(&stop), Arc::clone(&done)));
         let target = world.dir.path().join("backup");
@@ -233,12 +234,19 @@ fn a_backup_names_an_available_namespace_whose_first_writes_may_be_on_dead_nodes
         for node in world.running() {
             until("the namespace is known", node, || node.inner.namespaces.get(fresh.id()).is_some()).await;
         }
-        end(&mut world, 3, false).await;
-        end(&mut world, 4, false).await;
+
+        // Database 0 must keep its majority, because a backup without any data is refused.
+        let members = world.node(0).cluster_status().unwrap().shards.remove(0).members;
+        let (survivors, others): (Vec<_>, Vec<_>) =
+            (0..5).partition(|at| members.contains(&format!("n{at}")));
+        assert_eq!(others.len(), 2);
+        for number in others {
+            end(&mut world, number, false).await;
+        }
 
         let begun = boot_time::now();
         let page = loop {
-            let taker = world.node(0).clone();
+            let taker = world.node(survivors[0]).clone();
             let take = move || Ok(taker.partial_backup_without(&HashSet::new())?.unwrap().page);
             match tokio::task::spawn_blocking(take).await.unwrap() {
                 Err(Error::NotNow(_)) if within_timeout(begun) => {}
