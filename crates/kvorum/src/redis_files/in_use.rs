@@ -9,6 +9,7 @@ const ATTEMPTS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Fails if another process keeps `part` open for writing. `idle` is a file on the same volume that no server keeps open.
+#[expect(clippy::disallowed_methods, reason = "nothing signals that another process has closed a file")]
 pub(super) fn check_not_written(part: &Path, idle: &Path) -> Result<(), String> {
     for _ in 0..ATTEMPTS {
         // Some file systems, such as NFS, refuse the leases of all files.

@@ -86,13 +86,7 @@ impl Session {
                 let offset = offset.map_or(0, |(_, sequence)| i64::try_from(sequence).unwrap_or(i64::MAX));
                 role(self.client.endpoint, &shared.settings(), offset)
             }
-            C::ConfigResetStat => {
-                shared.counters.reset();
-                shared.command_stats.reset();
-                shared.acl.log.reset_totals();
-                shared.node.reset_stats();
-                Reply::Ok
-            }
+            C::ConfigResetStat => self.reset_statistics(),
             C::SlowlogGet => return shared.slow_log.get(args, self.slow_entries("slowlog|get")),
             C::SlowlogLen => shared.slow_log.len(self.slow_entries("slowlog|len")),
             C::SlowlogReset => shared.slow_log.clear(self.slow_entries("slowlog|reset")),
@@ -117,6 +111,14 @@ impl Session {
                 ));
             }
         })
+    }
+
+    fn reset_statistics(&self) -> Reply {
+        self.shared.counters.reset();
+        self.shared.command_stats.reset();
+        self.shared.acl.log.reset_totals();
+        self.shared.node.reset_stats();
+        Reply::Ok
     }
 
     /// Executes `CLIENT REPLY ON | OFF | SKIP`. Only `ON` has a reply. `SKIP` suppresses the reply to the next command,
