@@ -4,6 +4,7 @@ use crate::members::{MemberRecord, Members, Roster, record_name};
 use crate::messages::{Change, KEYS_MAX, MemberChange, PAGE_BYTES, Request};
 use crate::peer::Peer;
 use crate::site::{Result, failure};
+use crate::source_clock::SourceClock;
 use crate::target::{Target, Write, internal_key};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
@@ -23,6 +24,7 @@ pub(crate) struct Step<'c> {
     pub(crate) end: Stamp,
     /// See [`StoredPosition::current_ms`](crate::target::StoredPosition::current_ms).
     pub(crate) current_ms: u64,
+    pub(crate) clock: SourceClock,
     /// The barrier that a cluster reaches with this step.
     pub(crate) barrier: Option<Stamp>,
     /// The members that end with this step.
@@ -89,11 +91,10 @@ impl<'c> Step<'c> {
 
         let (earlier, later) = self.changes.split_at(middle);
         let end = stamp(middle - 1);
-        // `current_ms` is the time at which the state after the step was the source's newest. The state after the
-        // earlier half is older by the time between the two ends. Only the later half reaches the step's barrier.
-        let current_ms = self.current_ms.saturating_sub(self.end.time_ms() - end.time_ms());
+        let current_ms = self.clock.local_ms(end);
+        // Only the later half reaches the step's barrier.
         Some([
-            Step { changes: earlier, end, current_ms, barrier: None, retired: &[] },
+            Step { changes: earlier, end, current_ms, barrier: None, retired: &[], ..self },
             Step { changes: later, ..self },
         ])
     }

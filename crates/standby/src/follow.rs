@@ -8,6 +8,7 @@ use crate::page_size;
 use crate::peer::{NAMESPACES_CHANGED, Peer, is_gone, unreadable};
 use crate::site::{Result, failure, subject_of, text_of};
 use crate::source::WAIT;
+use crate::source_clock::SourceClock;
 use crate::target::Target;
 use crate::task::Task;
 use kvorum_catalog::link::{Point, Role};
@@ -34,6 +35,7 @@ struct Peers<'s> {
 struct Arrival {
     cut: Cut,
     current_ms: u64,
+    clock: SourceClock,
 }
 
 impl Task<'_> {
@@ -192,7 +194,7 @@ impl Task<'_> {
         members: &mut Members,
         fetcher: &mut Peer<'_>,
         backlog: &mut Backlog,
-        Arrival { mut cut, current_ms }: Arrival,
+        Arrival { mut cut, current_ms, clock }: Arrival,
         source: &Description,
     ) -> Result<bool> {
         if let Some(stamp) = cut.definitions_changed_at {
@@ -221,10 +223,10 @@ impl Task<'_> {
         if !changes.is_empty() || !has_same_members || is_awaited || is_lag_update_due {
             if has_test_mutation!("standby-splits-transactions") {
                 let half: Vec<_> = changes.drain(..changes.len() / 2).collect();
-                let step = Step { changes: &half, end, current_ms, barrier: None, retired: &[] };
+                let step = Step { changes: &half, end, current_ms, clock, barrier: None, retired: &[] };
                 target.apply(fetcher, members, step).await?;
             }
-            let step = Step { changes: &changes, end, current_ms, barrier, retired: &retired };
+            let step = Step { changes: &changes, end, current_ms, clock, barrier, retired: &retired };
             target.apply(fetcher, members, step).await?;
         }
 
@@ -252,6 +254,7 @@ impl Task<'_> {
         // The end of the previous page. Only the first request to a cluster lists the members; later ones continue it.
         let mut after = None;
         let mut bytes = PAGE_BYTES;
+        let mut clock = SourceClock::default();
 
         while let Ok(slot) = sender.reserve().await {
             let sent_ms = node.now_ms();
@@ -281,10 +284,11 @@ impl Task<'_> {
             }
 
             let is_last = is_last_page(&cut, source);
-            // `current_ms` is the local time up to which the page is complete. It is computed from durations, so that the
-            // clocks of the two clusters need not agree.
-            let behind_ms = cut.present.time_ms().saturating_sub(end.time_ms());
-            slot.send(Arrival { current_ms: (sent_ms + cut.waited_ms).saturating_sub(behind_ms), cut });
+            let read_ms = sent_ms + cut.waited_ms;
+            clock.observe(cut.present, read_ms);
+            // A page that lacks some changes is complete only until the source made them, however long ago that was.
+            let current_ms = if end < cut.present { clock.local_ms(end) } else { read_ms };
+            slot.send(Arrival { cut, current_ms, clock });
             if is_last {
                 break;
             }

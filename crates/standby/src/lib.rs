@@ -40,6 +40,7 @@ mod request_ids;
 mod shard_pages;
 mod site;
 mod source;
+mod source_clock;
 mod status;
 mod supervisor;
 mod target;
