@@ -117,11 +117,11 @@ impl LeaderlessService {
     async fn move_entries(self: &Arc<Self>, placement: &Arc<Placement>, round: &mut RepairRound) {
         if round.nodes != placement.fingerprint() {
             self.open_replicas().await;
-            self.drop_hints_for_removed_nodes().await;
             *round = RepairRound { nodes: placement.fingerprint(), ..RepairRound::default() };
             *self.remaining.lock() = None;
         }
 
+        self.drop_hints_for_removed_nodes().await;
         self.update_replicas(placement).await;
         if !placement.has(self.me) {
             self.decommission(placement, round).await;
@@ -189,15 +189,18 @@ impl LeaderlessService {
         self.count_remaining(placement, &open, &round.handed_off);
     }
 
-    /// Drops the hints for nodes that have left, which can never be delivered.
+    /// Drops the hints for nodes that have left, which can never be delivered. A node is out of the placement before it has
+    /// left, and a write that was under way can add a hint even later, so each round looks for them.
     async fn drop_hints_for_removed_nodes(self: &Arc<Self>) {
+        if self.hints.try_lock().is_none_or(|hints| hints.all_bytes() == 0) {
+            return;
+        }
+
         let hints = Arc::clone(&self.hints);
         let map = self.control.map();
         let comes_back = move |store| map.state(store) != NodeState::Left;
         if let Err(error) = blocking(move || hints.lock().retain(comes_back)).await {
-            tracing::warn!(
-                "could not drop the hints for removed nodes; will retry at the next membership change: {error}"
-            );
+            tracing::warn!("could not drop the hints for removed nodes; will retry: {error}");
         }
     }
 
