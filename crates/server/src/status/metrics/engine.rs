@@ -3,14 +3,6 @@
 use super::table::{Metric, gauge};
 
 pub(super) const METRICS: &[Metric] = &[
-    gauge(
-        "engine_background_wait_microseconds",
-        &[],
-        "Time for which compactions have waited because of their rate limit",
-        |from, to| {
-            to.one(u64::try_from(from.measures.store.background_wait.as_micros()).unwrap_or(u64::MAX));
-        },
-    ),
     gauge("engine_batches", &[], "Batches written since the start", |from, to| {
         to.one(from.measures.store.batches);
     }),

@@ -123,6 +123,14 @@ pub(super) const METRICS: &[Metric] = &[
         to.one(from.measures.store.compaction_debt_bytes);
     }),
     counter(
+        "compaction_wait_seconds",
+        &[],
+        "Time for which compactions have waited because of their rate limit",
+        |from, to| {
+            to.one(from.measures.store.background_wait.as_secs_f64());
+        },
+    ),
+    counter(
         "write_stall_seconds",
         &[],
         "Time during which writes were delayed because flushes or compactions were behind; a cluster leaves out some delays, such \
