@@ -59,7 +59,9 @@ fn has_flag(line: &str, wanted: &str) -> bool {
 /// the failed primaries that have been replaced, which return as replicas.
 pub(crate) fn possible_successors(client: &mut Client) -> Result<Vec<String>> {
     let lines = node_lines(client)?;
-    let is_replaced = |line: &str| has_flag(line, "fail") && parse_line(line).1.is_empty();
+    // After a forced failover, only the eighth field may show yet that the former primary is gone.
+    let is_down = |line: &str| has_flag(line, "fail") || line.split(' ').nth(7) == Some("disconnected");
+    let is_replaced = |line: &str| is_down(line) && parse_line(line).1.is_empty();
     let successors = lines.lines().filter(|line| has_flag(line, "slave") || is_replaced(line));
 
     // The second field is `host:port@bus-port`.

@@ -80,7 +80,8 @@ def test_namespace(rig: Rig, count: int) -> None:
     assert kill_after(rig, 4, lambda _: True, *restore, "shop", "--into", "copy") and list(work.iterdir())
     rig.output(*restore, "shop", "--into", "copy")
     assert call("copy", *reads) == expected and call("copy", "DBSIZE") == "5" and call("shop", "GET text") == "new"
-    assert node.get("/v1/ns/copy") == node.get("/v1/ns/shop").replace("shop", "copy")
+    copy = node.get_json("/v1/ns/copy")
+    assert copy == node.get_json("/v1/ns/shop") | {"name": "copy", "id": copy["id"]}
     rig.output(*restore, "shop", "--overwrite")
     assert call("shop", *reads) == expected and call("shop", "GET later") == "kept"
     rig.output(*restore, "carts")

@@ -191,7 +191,7 @@ def dead_seed(rig: Rig) -> None:
     until("the replica serves", 60, lambda: servers[3]("ROLE")[0] == b"master" and b"cluster_state:ok" in servers[3]("CLUSTER", "INFO"))
     servers[3]("SET", "{b}late", 1)
     until("its write arrives", 120, lambda: rig.target()("EXISTS", "{b}late"))
-    until("the migration has switched", 120, lambda: "switched after" in rig.run("migrate", "--switch", status=None), every=1)
+    until("the migration has switched", 120, lambda: "switched after" in rig.run("migrate", "--switch", "--leave-open", status=None), every=1)
 
 
 def seed_dies_during_import(rig: Rig) -> None:

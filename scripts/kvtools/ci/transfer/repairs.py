@@ -14,6 +14,7 @@ def repairs(rig: Rig) -> None:
     source.pipeline([("SET", "large", "x" * 300_000), ("SET", "missing", 1)])
     source.pipeline([("RPUSH", "list", 1), ("ZADD", "z", 5, "a"), ("SET", "lasting", 1)])
     await_target(rig, source, process := rig.start("migrate", f"redis://{source.address}"))
+    target("CLIENT", "IMPORT-SOURCE", "ON")
     target.pipeline([("SETRANGE", "large", 200_000, "y"), ("DEL", "missing"), ("SET", "extra", 1), ("SET", "list", "text"), ("EXPIRE", "lasting", 9000)])
     commands = "RPUSH list 2;RENAME list renamed;MULTI;SET moved 1 PX 20;MOVE moved 3;SELECT 3;PERSIST moved;SELECT 0;EXEC;XADD s MAXLEN ~ 9 LIMIT 5 * a 1"
     if rig.peer == "redis-8":
