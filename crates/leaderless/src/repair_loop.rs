@@ -190,7 +190,7 @@ impl LeaderlessService {
     }
 
     /// Drops the hints for nodes that have left, which can never be delivered. A node is out of the placement before it has
-    /// left, and a write that was under way can add a hint even later, so each round looks for them.
+    /// left, and a write that was in flight can add a hint even later, so each round looks for them.
     async fn drop_hints_for_removed_nodes(self: &Arc<Self>) {
         if self.hints.try_lock().is_none_or(|hints| hints.all_bytes() == 0) {
             return;
