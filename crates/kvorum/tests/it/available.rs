@@ -8,6 +8,7 @@ use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
 use kvorum_testkit::{sized, until};
+use serde_json::Value;
 
 /// In the whole form, so many keys that a node takes several seconds to fetch them.
 fn key_count() -> usize {
@@ -139,6 +140,22 @@ fn a_node_that_is_removed_while_another_is_replaced_takes_no_key_with_it() {
     assert_has_all(&nodes[2], "carts", key_count());
 }
 
+/// Returns whether a node sees all groups with a leader, and with one member in each zone.
+fn is_led_in_three_zones(node: &Node) -> bool {
+    let view = get(node, "/v1/cluster");
+    let rows = |list: &Value| list.as_array().cloned().unwrap_or_default();
+    let zone_of = |name: &Value| {
+        let row = rows(&view["nodes"]).into_iter().find(|row| row["name"] == *name)?;
+        row["zone"].as_str().map(str::to_owned)
+    };
+
+    rows(&view["groups"]).iter().all(|group| {
+        let mut zones: Vec<_> = rows(&group["members"]).iter().filter_map(zone_of).collect();
+        zones.sort();
+        group["led"] == true && zones == ["a", "b", "c"]
+    })
+}
+
 /// Regression test: available namespaces ignored zones, so the loss of one left many keys without a quorum.
 #[test]
 fn all_keys_survive_the_loss_of_a_zone_once_the_nodes_have_zones() {
@@ -156,6 +173,8 @@ fn all_keys_survive_the_loss_of_a_zone_once_the_nodes_have_zones() {
     };
     let mut nodes: Vec<Node> = (0..6).map(start).collect();
     wait_formed(&nodes);
+    // The backup also needs database 0. Until its move has ended, it depends on its former members too.
+    until("database 0 is led in three zones", || nodes.iter().all(is_led_in_three_zones));
     wait_healthy(&nodes);
     nodes.split_off(4).into_iter().for_each(Node::kill);
     assert_has_all(&nodes[0], "carts", FEW);
