@@ -82,7 +82,8 @@ fn a_request_for_a_vote_and_its_reply() {
 
 #[test]
 fn a_request_to_append_entries() {
-    let (prev, entries) = (id(31), entries().join(","));
+    let prev = id(31);
+    let entries = entries().join(",");
     let committed =
         format!(r#""leader_commit":{prev},"prev_committed":{{"log_id":{prev},"proposal":{PROPOSAL_ID}}}"#);
     let call =
@@ -92,7 +93,8 @@ fn a_request_to_append_entries() {
 
 #[test]
 fn the_replies_to_a_request_to_append_entries() {
-    let (prev, last) = (log_id::<Types>(2, 7, 31), log_id::<Types>(2, 7, 34));
+    let prev = log_id::<Types>(2, 7, 31);
+    let last = log_id::<Types>(2, 7, 34);
     let replies = [
         (r#""Success""#.to_owned(), Ok(Some(last))),
         (r#""Conflict""#.to_owned(), Err(AppendError::Conflict { log_id: prev, hint: None })),

@@ -126,14 +126,16 @@ mod tests {
     #[test]
     fn repeated_chunks_and_abandoned_transfers_leave_nothing_behind() {
         let bytes = 2 * CHUNK_BYTES + 7;
-        let (ours, longer) = (chunks_of(2, bytes), chunks_of(1, 5 * CHUNK_BYTES));
+        let ours = chunks_of(2, bytes);
+        let longer = chunks_of(1, 5 * CHUNK_BYTES);
         assert!(join([&ours[0], &ours[1], &ours[1], &ours[2]]) == Ok(Some(state(bytes))));
         assert!(join(longer[..4].iter().chain(&ours)) == Ok(Some(state(bytes))));
     }
 
     #[test]
     fn a_snapshot_with_a_gap_or_with_chunks_of_two_leaders_is_refused() {
-        let (ours, theirs) = (chunks_of(2, 3 * CHUNK_BYTES), chunks_of(1, 3 * CHUNK_BYTES));
+        let ours = chunks_of(2, 3 * CHUNK_BYTES);
+        let theirs = chunks_of(1, 3 * CHUNK_BYTES);
         assert!(join([&ours[2]]).is_err());
         assert!(join([&ours[0], &ours[2]]).is_err());
         assert!(join([&theirs[0], &theirs[1], &ours[2]]).is_err());

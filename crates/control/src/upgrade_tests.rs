@@ -99,7 +99,8 @@ fn completes(map: &Map, running: &[(StoreId, u16)]) -> bool {
 
 #[test]
 fn the_upgrade_completes_when_every_node_has_recorded_the_version() {
-    let (mut map, all) = (version_6(), [(A, 7), (B, 7), (C, 7)]);
+    let mut map = version_6();
+    let all = [(A, 7), (B, 7), (C, 7)];
     assert!(!completes(&map, &all), "no operator has finalized the upgrade");
     done(&mut map, &finalize());
     assert!(!completes(&map, &[(A, 7), (B, 7), (C, 6)]));

@@ -103,7 +103,7 @@ pub(crate) struct Description {
     /// The indexes of a single namespace, if its cluster keeps them unchanged during a switch.
     #[serde(default)]
     pub(crate) indexes: Option<Indexes>,
-    /// Whether the cluster serves all keys without a login. Release 0.5.0 does not say.
+    /// Whether the cluster serves all keys without a login, or `None` if it runs release 0.5.0, which lacks this field.
     #[serde(default)]
     pub(crate) is_open: Option<bool>,
 }

@@ -274,7 +274,7 @@ impl View for UnitView<'_> {
         self.run.footprint.borrow_mut().uses_versions = true;
     }
 
-    /// If the run cannot reach all keys, it stops to be repeated across groups.
+    /// Stops the run if some keys are in another replica group. The gateway node then repeats it across groups.
     fn has_all_slots(&self) -> Result<bool, Stop> {
         if self.run.unit.reaches(ShardRange::all_of(self.namespace)) {
             return Ok(true);

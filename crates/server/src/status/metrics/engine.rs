@@ -1,4 +1,5 @@
-//! Metrics about the internals of the storage engine. All are gauges, because a counter's name would need a suffix.
+//! Metrics about the internals of the storage engine. Even those that only rise are gauges, because a counter's name must
+//! end in `_total`, and renaming them would break dashboards.
 
 use super::table::{Metric, gauge};
 
