@@ -69,6 +69,12 @@ impl Site {
             let stored = self.read_internal(holder.id, &record_name(&member.name)).await?;
             let own = MemberRecord::decode(&member.name, &stored)?.fork;
             Stamp(own.ok_or_else(|| member_lost(&member.name))?.stamp)
+        } else if self.namespaces().lacking_history_for_cluster().iter().any(|info| info.id == member.id) {
+            // The namespace was about to become a member. No history lists its keys, so reading them must fail.
+            if !self.has_keys(member.id).await? {
+                return Ok(None);
+            }
+            Stamp::default()
         } else if member.settings.is_replicated_with_cluster() {
             // The namespace has become a member after the fork, so the successor lacks all its keys. If it had some when
             // its history began, reading must fail instead of leaving them out.

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvtools.ci.regions.rig import bring_back, has_copied_again, kvorum, linked, lose, run_in, start
-from kvtools.harness.cluster import Cluster
+from kvtools.harness.cluster import Cluster, start_together
 from kvtools.harness.network import free_ports
 from kvtools.harness.regions import Site
 from kvtools.harness.resp import Connection
@@ -132,7 +132,7 @@ def test_export_of_a_former_cache(cluster: Cluster, count: int) -> None:
     source.cut()
     source.call("SET", "a", "lost")
     source.call("NAMESPACE", "CREATE", "late", "eviction", "allkeys-lru")
-    run_in(source, "late", ["SET", "a", "lost"])
+    until("the new namespace takes the key", 60, lambda: run_in(source, "late", ["SET", "a", "lost"]) == ["OK"])
     source.call("NAMESPACE", "SET", "late", "eviction", "off")
     lose(source)
 
@@ -141,6 +141,26 @@ def test_export_of_a_former_cache(cluster: Cluster, count: int) -> None:
     until("the changes are known", 60, lambda: source.status()["unreplicated_after"], explain=source.status)
     report = kvorum(source, "standby", "export", str(cluster.directory / "lost"), status=1)
     assert "before you rejoin: late" in report, report
+
+
+def test_export_of_a_namespace_without_a_history(cluster: Cluster) -> None:
+    """Regression test: an export left out a former cache whose history had not begun, or saved nothing because of it."""
+    source, standby = linked(cluster, 1, True)
+    lose(source)
+    # A source that has not heard from its standby since its start gives no history to a namespace with volatile-lru.
+    start_together(source.nodes)
+    source.call("SET", "a", "lost")
+    source.call("NAMESPACE", "CREATE", "late", "eviction", "allkeys-lru")
+    until("the new namespace takes the key", 60, lambda: run_in(source, "late", ["SET", "a", "lost"]) == ["OK"])
+    source.call("NAMESPACE", "SET", "late", "eviction", "volatile-lru")
+    lose(source)
+
+    standby.act("PROMOTE")
+    bring_back(source)
+    until("the changes are known", 60, lambda: source.status()["unreplicated_after"], explain=source.status)
+    report = kvorum(source, "standby", "export", str(directory := cluster.directory / "lost"), status=1)
+    assert "before you rejoin: late" in report, report
+    assert "lost" in (directory / "0.jsonl").read_text()
 
 
 def test_dropped_while_behind(cluster: Cluster) -> None:
