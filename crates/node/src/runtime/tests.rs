@@ -71,6 +71,14 @@ impl World {
         kill(self.nodes[number].take().unwrap());
     }
 
+    /// Removes the data of a node that has ended. One of its threads may still be closing the store.
+    fn empty_directory(&self, number: usize) {
+        let data = self.dir.path().join(format!("n{number}"));
+        let lock = std::fs::File::open(data.join("LOCK")).unwrap();
+        lock.lock().unwrap();
+        std::fs::remove_dir_all(data).unwrap();
+    }
+
     /// Returns the number of the running node that leads the shard of `key`.
     fn leader(&self, key: &[u8]) -> Option<usize> {
         let shard = shard_of(NamespaceId::ZERO, key);

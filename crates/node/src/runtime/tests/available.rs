@@ -324,7 +324,7 @@ fn an_empty_replica_serves_no_reads_until_it_is_rebuilt() {
         for key in &keys {
             world.node(0).entity().put(key, b"new", quorum(2, 3)).await.unwrap();
         }
-        std::fs::remove_dir_all(world.dir.path().join("n2")).unwrap();
+        world.empty_directory(2);
         world.open_as(2, Bootstrap::Join(world.addresses[0].to_string()));
         let node = world.node(2);
         let has_entered = || node.cluster_status().is_some_and(|status| status.nodes.len() == 3);

@@ -266,7 +266,7 @@ fn a_backup_through_a_rebuilding_node_gets_the_data_from_other_nodes() {
     run(async {
         let mut world = five_nodes_with_data().await;
         end(&mut world, 1, false).await;
-        std::fs::remove_dir_all(world.dir.path().join("n1")).unwrap();
+        world.empty_directory(1);
         let address = world.addresses[0].to_string();
         world.open_as(1, Bootstrap::Join(address));
         let taker = world.node(1).clone();
