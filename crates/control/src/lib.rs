@@ -3,7 +3,7 @@
 //!
 //! A small Raft group (openraft, which no other crate uses) maintains the [`Map`]. All decisions are made by
 //! functions that use no clock, socket or disk: how a change affects the map (`apply`), which nodes are alive
-//! (`detector`), and what should change (`planner`, `voters`). This file and `driver` only pass their inputs
+//! (`detector`), and what should change (`planner`, `voters`). This file, `incoming` and `driver` only pass their inputs
 //! and outputs.
 #![forbid(unsafe_code)]
 
@@ -32,6 +32,7 @@ mod eviction;
 mod functions;
 mod health;
 mod heartbeat;
+mod incoming;
 mod keep_pace;
 mod leadership;
 #[cfg(test)]
@@ -75,6 +76,7 @@ mod replication_change;
 mod safety;
 mod snapshot_transfer;
 mod state_machine;
+mod status;
 mod stop_permit;
 mod stopping;
 #[cfg(test)]
@@ -112,29 +114,26 @@ pub use propose::ControlError;
 pub use protocol::PROTOCOL;
 pub use recover::Recovery;
 pub use replica_report::{ReplicaReport, Transfer};
+pub use status::{ControlStatus, NodeStatus};
 pub use stop_permit::StopPermit;
 pub use stopping::{STOP_LEASE_SECONDS, StopDecision};
 pub use upgrade::{NodeRelease, Upgrade};
 
 pub use admission::RolledBack;
-use bytes::Bytes;
 use clocks::Clocks;
 use detector::Detector;
-use heartbeat::{Heartbeat, Reports};
+use heartbeat::Reports;
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::functions::Libraries;
-use kvorum_catalog::problem::Problem;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::users::Users;
 use kvorum_engine::{Clock, Store};
 use kvorum_sync::StoreId;
 use lives::Lives;
-use message::{Call, Known, Question, StoreUsage, decode, decode_call, encode};
 pub use message::{answer_while_starting, may_be_replaced};
 use moved_nodes::NewAddress;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use raft_message::AppendReply;
 use state_machine::Raft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -257,50 +256,6 @@ struct Inner {
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// The state of the control plane, for the status pages.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControlStatus {
-    /// The newest map of this node.
-    pub map: Arc<Map>,
-    /// The store of this node.
-    pub me: StoreId,
-    /// The Raft leader, as far as this node knows.
-    pub leader: Option<StoreId>,
-    /// The control plane's Raft term.
-    pub term: u64,
-    /// All nodes of the map, by their stores.
-    pub nodes: BTreeMap<StoreId, NodeStatus>,
-    /// The reason why this node cannot be part of the cluster, or why its control plane is halted.
-    pub trouble: Option<String>,
-}
-
-/// A node, as this one sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeStatus {
-    /// The name by which operators refer to the node.
-    pub name: String,
-    /// The node's state in the map.
-    pub state: NodeState,
-    /// The zone in the node's last heartbeat; empty if it has none or has sent no heartbeat.
-    pub zone: String,
-    /// Whether the node is a voter of the control plane.
-    pub votes: bool,
-    /// Whether the local node receives heartbeats from the node.
-    pub alive: bool,
-    /// The time since the node's last heartbeat; `None` before the first one.
-    pub silent_micros: Option<u64>,
-    /// The recent sync latency, according to the last heartbeat.
-    pub sync_micros: u64,
-    /// Whether the node's store rejects writes, according to the last heartbeat.
-    pub halted: bool,
-    /// The version of the node's map, according to the last heartbeat.
-    pub map_version: u64,
-    /// The node's problems, according to the last heartbeat.
-    pub problems: Vec<Problem>,
-    /// The node's progress, if it is being decommissioned.
-    pub leaving: Option<Leaving>,
-}
-
 impl Control {
     /// The newest map that this node has. It is empty, with version 0, before there is a cluster and during a migration.
     pub fn map(&self) -> Arc<Map> {
@@ -395,161 +350,6 @@ impl Control {
             })
     }
 
-    /// Handles an incoming heartbeat: notes the version of the sender's map, samples its clock, and passes the
-    /// heartbeat to the failure detector.
-    pub fn handle_message(&self, from: StoreId, body: &[u8]) {
-        match decode::<Heartbeat>(body) {
-            Ok(heartbeat) => {
-                let now = self.0.now();
-                self.0.note_map_version(from, heartbeat.map_version);
-
-                // Reply at once to a sender that knows nothing of this node's clock yet.
-                if let Some(clock_report) = &heartbeat.clock
-                    && self.0.clocks.lock().heard(self.0.me, from, clock_report, self.0.time.boot_ms())
-                {
-                    self.0.heartbeat_now.notify_one();
-                }
-
-                let has_news = self.0.detector.lock().heartbeat(from, heartbeat, now);
-                if has_news {
-                    self.0.plan_now.notify_one();
-                }
-            }
-            Err(error) => {
-                tracing::warn!("cannot decode a heartbeat from {}: {error}", self.name(from));
-            }
-        }
-    }
-
-    /// Handles a control plane RPC, such as a Raft append or vote, from another node of the cluster. Returns
-    /// the encoded reply.
-    pub fn handle_call<'f>(&'f self, from: StoreId, body: &'f [u8]) -> Boxed<'f, Result<Bytes, String>> {
-        Box::pin(async move {
-            if !self.0.accepts_calls_from(from) {
-                return Err(format!("{from} is not known here yet"));
-            }
-
-            let raft = &self.0.raft;
-            let call = decode_call(body)?;
-            // This marks the node as diverged, and refuses the call, if the caller contradicts a committed entry.
-            self.0.check_history(&call)?;
-
-            match call {
-                Call::Append(append) => {
-                    let reply = raft.append_entries(append.into_request()).await;
-                    encode(&AppendReply::new(&reply.map_err(|error| error.to_string())?))
-                }
-                Call::Vote(candidacy) => {
-                    encode(&raft.vote(candidacy.into_request()).await.map_err(|error| error.to_string())?)
-                }
-                Call::PreVote(candidacy) => {
-                    encode(&raft.pre_vote(candidacy.into_request()).await.map_err(|error| error.to_string())?)
-                }
-                Call::TransferLeader(request) => {
-                    encode(&raft.handle_transfer_leader(request).await.map_err(|error| error.to_string())?)
-                }
-                Call::Snapshot(chunk) => {
-                    encode(&snapshot_transfer::receive(raft, &self.0.incoming_snapshot, chunk).await?)
-                }
-                Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
-                Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
-                Call::Map => encode(&*self.0.map()),
-                Call::CurrentMap { known, may_relay } => {
-                    encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
-                }
-                Call::CommittedUpTo(index) => encode(&self.0.log.committed_up_to(index)),
-                Call::LastEntry => encode(&self.0.last_entry()),
-                Call::TakeOver { term, newest, survivors } => {
-                    encode(&self.0.take_over(term, newest, survivors.as_ref()).await?)
-                }
-            }
-        })
-    }
-
-    /// Handles a request, such as one to join, from a node that may not be a member of the cluster. Returns
-    /// the encoded reply.
-    pub fn handle_question<'f>(&'f self, body: &'f [u8]) -> Boxed<'f, Result<Bytes, String>> {
-        Box::pin(async move {
-            match decode(body)? {
-                // The reply lists the reasons against replacing the node's store, and is empty if there are none.
-                Question::MayReplace { name } => {
-                    let store = self.map().named(&name).filter(|store| *store != self.0.me);
-                    match store {
-                        Some(store) => encode(&self.confirmed(|| self.obstacles_to_replacing(store)).await),
-                        None => encode(&[format!("the cluster has no other node `{name}`")]),
-                    }
-                }
-                Question::Claim(claim) => {
-                    self.0.receive_claim(claim);
-                    encode(&())
-                }
-                Question::Hello => encode(&self.0.introduce()),
-                Question::Join { store, info, cluster, replaces } => {
-                    encode(&self.0.welcome(store, info, cluster, replaces).await)
-                }
-                Question::Known { store, cluster } => {
-                    let map = self.0.map();
-                    let is_ours = map.is_founded() && map.cluster == cluster;
-                    encode(&if is_ours { self.0.known(store, &map) } else { Known::Unknown })
-                }
-                Question::InUse { store, cluster, lives, committed } => {
-                    let map = self.0.map();
-                    let unknown = StoreUsage::unknown(self.0.me);
-                    let is_ours = map.is_founded() && map.cluster == cluster;
-                    encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { unknown })
-                }
-            }
-        })
-    }
-
-    /// Returns the state of the control plane and of every node, as this node sees it.
-    pub fn status(&self) -> ControlStatus {
-        let map = self.0.map();
-        let metrics = self.0.raft.metrics().borrow_watched().clone();
-        let is_any_leaving = map.nodes.values().any(|row| row.state == NodeState::Leaving);
-        // Only the progress of leaving nodes needs the view. Building it locks the detector, so that comes first.
-        let view = is_any_leaving.then(|| self.view());
-        let migration = self.0.describe_migration(&map);
-        let now = self.0.now();
-        let detector = self.0.detector.lock();
-
-        let node_status = |store: StoreId| {
-            let row = &map.nodes[&store];
-            let liveness = detector.liveness(store, now);
-            let leaving = match &view {
-                Some(view) if row.state == NodeState::Leaving => {
-                    Some(decommission::leaving(&map, view, store))
-                }
-                _ => None,
-            };
-
-            let status = NodeStatus {
-                name: row.info.name.clone(),
-                state: row.state,
-                zone: liveness.zone,
-                votes: map.voters.contains(&store),
-                alive: store == self.0.me || detector.is_alive(store, now),
-                silent_micros: liveness.silent_micros,
-                sync_micros: liveness.sync_micros,
-                halted: liveness.halted,
-                map_version: liveness.map_version,
-                problems: liveness.problems,
-                leaving,
-            };
-            (store, status)
-        };
-
-        let raft_error = metrics.running_state.err().map(|error| error.to_string());
-        ControlStatus {
-            me: self.0.me,
-            leader: self.0.leader(),
-            term: metrics.current_term,
-            nodes: map.nodes.keys().copied().map(node_status).collect(),
-            trouble: self.0.trouble.borrow().clone().or(raft_error).or(migration),
-            map: map.clone(),
-        }
-    }
-
     /// Stops this node's instance of the control plane, and records the clean shutdown in the data directory. The other
     /// nodes continue.
     pub fn shutdown(&self) -> Boxed<'_, ()> {
@@ -596,19 +396,6 @@ impl Inner {
 
     fn map(&self) -> Arc<Map> {
         self.maps.borrow().clone()
-    }
-
-    /// Returns whether calls from `from` are accepted. Accepted callers are the nodes in the map, nodes that
-    /// this one met while it joined, and a node with a newer map, which may have joined while this one was
-    /// down.
-    fn accepts_calls_from(&self, from: StoreId) -> bool {
-        let map = self.map();
-        let is_member_or_ahead = match map.nodes.get(&from) {
-            Some(row) => row.state != NodeState::Left,
-            None => self.ahead.borrow().is_some_and(|(store, _)| store == from),
-        };
-
-        is_member_or_ahead || self.arrival.lock().knows(from) || self.raft_nodes().contains(&from)
     }
 
     fn raft_nodes(&self) -> BTreeSet<StoreId> {

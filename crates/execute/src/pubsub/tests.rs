@@ -145,7 +145,7 @@ fn a_subscription_list_survives_a_late_disconnect_notification() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_subscriber_waits_for_a_node_of_an_earlier_release() {
+async fn no_subscriber_waits_for_a_node_that_refuses_its_list() {
     let (pubsub, recorder) = (PubSub::new(1), Arc::new(Recorder::default()));
     pubsub.reach(STORES[1], true);
     pubsub.subscribe(Topic::Channel, &"a".into(), 1, recorder);
