@@ -86,6 +86,9 @@ pub struct Link {
     pub fork: Option<Fork>,
     /// Counts the disaster recoveries, each of which may have removed changes from the history.
     pub recoveries: u64,
+    /// Counts the recoveries that have made the cursors of clients invalid, as all do from cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor_resets: Option<u32>,
     /// The id of the first of the namespaces whose name and clients this one has taken over. It is not stored as a
     /// [lineage](Point::lineage), because a restored backup must get another one.
     pub first_id: Option<u16>,

@@ -33,6 +33,8 @@ pub enum Feature {
     ImportHolds,
     /// The control plane's pre-votes, and its requests to take over the leadership.
     OrderlyElections,
+    /// The count with which a disaster recovery makes the cursors of a namespace invalid.
+    CursorResets,
 }
 
 impl Feature {
@@ -47,6 +49,7 @@ impl Feature {
             Feature::FlushedIndexes => (7, "rewinding the indexes of a flushed namespace"),
             Feature::ImportHolds => (7, "the setting expiry import"),
             Feature::OrderlyElections => (7, "a pre-vote or a transfer of the control plane's leadership"),
+            Feature::CursorResets => (7, "making cursors invalid in a recovery"),
         }
     }
 

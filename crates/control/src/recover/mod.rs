@@ -19,6 +19,7 @@ use kvorum_catalog::link::Link;
 use kvorum_catalog::reach;
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::tasks::Boxed;
+use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -114,8 +115,8 @@ impl Control {
             changes.push(Change::SetNode { store, from: map.state(store), to: NodeState::Left });
         }
         if !changes.is_empty() {
-            // The recovery may lose writes, so the standbys of linked namespaces must not continue their history.
-            changes.extend(notices_to_standbys(&map));
+            // The recovery may lose writes, so nobody who has read a history may continue it.
+            changes.extend(notices_to_followers(&map));
             return changes;
         }
 
@@ -136,11 +137,21 @@ impl Control {
     }
 }
 
-/// Returns the changes that keep standbys from continuing a history from which the recovery may remove writes.
-fn notices_to_standbys(map: &Map) -> impl Iterator<Item = Change> {
+/// Returns the changes that keep standbys and consumers of the change feed from continuing a history from which the
+/// recovery may remove writes.
+fn notices_to_followers(map: &Map) -> impl Iterator<Item = Change> {
     map.namespaces.iter().filter(|(_, row)| !row.dropped).filter_map(|(id, row)| {
-        let link = row.settings.link.as_ref()?;
-        let link = Link { recoveries: link.recoveries + 1, ..link.next(link.role.clone()) };
+        let resets_cursors =
+            row.settings.history_ms > 0 && Feature::CursorResets.is_in(map.cluster_version());
+        if row.settings.link.is_none() && !resets_cursors {
+            return None;
+        }
+
+        let link = row.settings.link();
+        let mut link = Link { recoveries: link.recoveries + 1, ..link.next(link.role.clone()) };
+        if resets_cursors {
+            *link.cursor_resets.get_or_insert(0) += 1;
+        }
         Some(Change::SetNamespace { id: *id, changes: vec![NamespaceChange::Link(link.into())] })
     })
 }

@@ -345,6 +345,38 @@ fn the_commands_of_the_disaster_recovery_page_work() {
     wait_healthy(&nodes);
 }
 
+/// Regression test: a consumer that had received the lost writes continued without an error.
+#[test]
+fn a_recovery_makes_the_cursors_of_the_change_feed_invalid() {
+    let (_cluster, mut nodes, _) = filled();
+    let mut client = nodes[0].connect();
+    assert_eq!(call_with_retry(&mut client, &["NAMESPACE", "SET", "0", "history", "1h"]), Reply::ok());
+    let cursor_at_end = |client: &mut Client| {
+        let Reply::Array(page) = call_with_retry(client, &["CHANGES", "$"]) else { panic!("no page") };
+        let Reply::Bulk(cursor) = &page[0] else { panic!("no cursor in {page:?}") };
+        String::from_utf8_lossy(cursor).into_owned()
+    };
+    let earlier = cursor_at_end(&mut client);
+    let mut waiting = nodes[0].connect();
+    waiting.send(&encode(&["CHANGES", &earlier, "BLOCK", "0"])).expect("a connection");
+
+    nodes.split_off(1).into_iter().for_each(Node::kill);
+    until("the cluster is recovered", || kvorum(&nodes[0], "cluster recover n1 n2").is_ok());
+    let mut client = nodes[0].connect();
+    assert_eq!(call_with_retry(&mut client, &["SET", "after", "1"]), Reply::ok());
+
+    let is_gone = |reply: &Reply| matches!(reply, Reply::Error(text) if text.starts_with("HISTORYGONE"));
+    let reply = call_with_retry(&mut client, &["CHANGES", &earlier]);
+    assert!(is_gone(&reply), "{reply:?}");
+    // The outage may have ended the wait, with an empty page or another error.
+    if let Reply::Array(page) = waiting.read().expect("a reply") {
+        assert_eq!(page[1], Reply::Array(Vec::new()));
+    }
+
+    let later = cursor_at_end(&mut client);
+    assert!(matches!(client.call(&["CHANGES", &later]), Reply::Array(_)));
+}
+
 /// Regression test: a draining leader waited for a majority among the other replicas, which a shard of two
 /// replicas never has.
 #[test]

@@ -28,6 +28,8 @@ pub(crate) struct Feed {
     pub(crate) namespace: NamespaceId,
     pub(crate) user: Identity,
     pub(crate) from: HistoryPoint,
+    /// The namespace's count of disaster recoveries when the consumer began.
+    pub(crate) cursor_resets: u32,
     pub(crate) prefix: Bytes,
     pub(crate) options: ChangeOptions,
     /// The memory of the last page.
@@ -98,6 +100,7 @@ impl Feed {
             }
         }
 
+        shared.node.check_cursor_resets(self.namespace, self.cursor_resets)?;
         match page {
             Some(page) => Ok(page),
             None => self.read(shared).await,
@@ -158,6 +161,7 @@ impl Feed {
             from => node.changes(request, from, &mut self.memory).await?,
         };
 
+        node.check_cursor_resets(id, self.cursor_resets)?;
         let is_valid = self.rights(shared).await?.has_same_rules(&rights);
         if !is_valid {
             *waiting = None;

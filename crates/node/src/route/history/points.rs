@@ -46,21 +46,36 @@ fn foreign_cursor() -> ErrorReply {
 impl Node {
     /// Returns a function that encodes positions of a namespace as cursors.
     pub fn cursors_of(&self, namespace: NamespaceId) -> impl Fn(Position) -> String + Send + Sync + use<> {
-        let origin = self.origin(namespace) as u32;
+        let origin = self.origin_of_cursors(namespace);
         move |position| position.to_cursor(origin)
+    }
+
+    /// Returns how often a disaster recovery has made the cursors of a namespace invalid.
+    pub fn cursor_resets(&self, namespace: NamespaceId) -> u32 {
+        let known = self.inner.namespaces.get(namespace.id());
+        known.and_then(|known| known.settings().link().cursor_resets).unwrap_or(0)
+    }
+
+    /// Fails if the cursors of a namespace have become invalid since [`Node::cursor_resets`] returned `resets`.
+    pub fn check_cursor_resets(&self, namespace: NamespaceId, resets: u32) -> Result<(), ErrorReply> {
+        if self.cursor_resets(namespace) > resets { Err(foreign_cursor()) } else { Ok(()) }
+    }
+
+    fn origin_of_cursors(&self, namespace: NamespaceId) -> u32 {
+        self.origin(namespace) as u32 ^ self.cursor_resets(namespace)
     }
 
     /// Before cluster version 5, a node without a cluster derived its cursors from the id of its store. Consumers may
     /// have stored these.
     fn former_origin(&self, namespace: NamespaceId) -> u32 {
-        xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32
+        xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32 ^ self.cursor_resets(namespace)
     }
 
     /// Decodes a cursor of a namespace. A cursor carries its origin, a hash of the cluster and the namespace, and one
     /// from elsewhere is refused. The former origin is accepted too.
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
         let former_origin = self.former_origin(namespace);
-        let position = Position::from_cursor(cursor, self.origin(namespace) as u32);
+        let position = Position::from_cursor(cursor, self.origin_of_cursors(namespace));
 
         position.or_else(|_| Position::from_cursor(cursor, former_origin)).map_err(|error| match error {
             CursorError::Malformed => ErrorReply::new("ERR invalid cursor"),

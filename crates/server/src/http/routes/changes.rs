@@ -121,6 +121,7 @@ pub(crate) async fn feed(
         namespace,
         user: caller.rights.identity().clone(),
         from,
+        cursor_resets: shared.node.cursor_resets(namespace),
         prefix,
         options,
         memory: reservation,

@@ -198,7 +198,8 @@ impl Session {
         let user = self.login.rights.identity().clone();
         let prefix = Bytes::copy_from_slice(prefix.unwrap_or_default());
         let memory = Reservation::new(&self.shared.memory, self.client.account());
-        let mut feed = Feed { namespace, user, from, prefix, options, memory };
+        let cursor_resets = node.cursor_resets(namespace);
+        let mut feed = Feed { namespace, user, from, cursor_resets, prefix, options, memory };
 
         let page = match block_ms {
             Some(_) => Box::pin(feed.next(&self.shared, give_up)).await,
