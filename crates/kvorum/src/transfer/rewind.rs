@@ -126,6 +126,9 @@ pub(super) fn rewind(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<d
     let names = rewind.namespaces.join(", ");
     let noun = if rewind.namespaces.len() == 1 { "namespace" } else { "namespaces" };
     console.note(&format!("changes in {noun} {names} after {to} and until {until}"));
+    for omission in &rewind.omissions {
+        console.note(omission);
+    }
     if !is_dry_run {
         console.note(&format!(
             "if this is interrupted, repeat it with {period}, or undo it with --to {start} --until now"

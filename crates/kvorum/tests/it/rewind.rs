@@ -490,3 +490,17 @@ fn an_export_contains_one_moment_even_if_its_connection_breaks() {
     rig.expect(&format!("export all.rdb --from 2 --at {cursor}"), 1, "HISTORYGONE");
     assert!(!rig.directory.path().join("all.rdb").exists());
 }
+
+/// Regression test: such a rewind passed for one of all keys.
+#[test]
+fn a_rewind_says_which_keys_it_cannot_find() {
+    let mut rig = Rig::with_history();
+    rig.run("MSET a:1 old b:1 old; ACL SETUSER app on >x ~a:* ~kvorum-rewind:* +@all");
+    let to = rig.time();
+    rig.run("MSET a:1 new b:1 new");
+
+    let rewind = format!("rewind {DATABASE} --to {to} --user app --requirepass x");
+    rig.expect(&rewind, 0, "the keys that this user may not read are left out");
+    assert!(!rig.expect(&format!("{rewind} --prefix a:"), 0, "1 key").contains("left out"));
+    rig.expect(&format!("rewind --all --to {to}"), 0, "have no history, and are left out: 0 1 3 4");
+}

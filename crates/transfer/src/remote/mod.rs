@@ -21,4 +21,5 @@ pub(crate) mod scan;
 pub(crate) mod sizes;
 pub(crate) mod source;
 mod throttle;
+pub(crate) mod visibility;
 mod write_count;

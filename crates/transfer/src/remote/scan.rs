@@ -8,6 +8,7 @@ use super::history::{history_settings, resolve_all};
 use super::indexes::read_indexes;
 use super::own_keys::is_own_key;
 use super::source::SourceReader;
+use super::visibility::{hidden_keys, hidden_namespaces};
 use super::write_count::count_writes;
 use crate::data::recent::RecentKeys;
 use crate::data::record::{Index, Item, Namespace, Sink};
@@ -105,8 +106,13 @@ impl Scanner {
                 listed.items().iter().map(|row| row.field("name").text()).collect()
             }
         };
-        if is_cluster_node && !is_redis && only.is_none() {
-            keep_database_zero(&mut names, &sizes)?;
+        // Redis lists all keys, so that reading a forbidden one fails.
+        if !is_redis {
+            notes.extend(hidden_namespaces(&names).filter(|_| only.is_none()));
+            if is_cluster_node && only.is_none() {
+                keep_database_zero(&mut names, &sizes)?;
+            }
+            notes.extend(hidden_keys(client, &names, prefix)?);
         }
 
         let mut position =

@@ -26,6 +26,7 @@ use crate::remote::connection::{Endpoint, refusable};
 use crate::remote::fetch::Fetcher;
 use crate::remote::history::{history_settings, resolve_all};
 use crate::remote::scan::prefix_pattern;
+use crate::remote::visibility::{hidden_keys, hidden_namespaces};
 use crate::reply::Reply;
 use crate::report::{Observer, Progress};
 use elements::{ElementRestorer, ElementWriter};
@@ -80,6 +81,8 @@ pub struct Rewind {
     pub until: Vec<Moment>,
     /// The moment before the first write of this rewind.
     pub start: Vec<Moment>,
+    /// Warnings about what the rewind leaves out.
+    pub omissions: Vec<String>,
     options: RewindOptions,
     client: Client,
     retentions: Vec<Retention>,
@@ -123,11 +126,21 @@ impl Rewind {
             fail!("--until is earlier than --to");
         }
 
+        let omissions = omissions(&mut client, &namespaces, &options)?;
         let retentions = settings.unwrap_or_default().into_iter().filter_map(|setting| {
             let index = namespaces.iter().position(|name| *name == setting.namespace)?;
             Some(Retention::new(setting, to[index].time_ms))
         });
-        Ok(Rewind { retentions: retentions.collect(), namespaces, to, until, start, options, client })
+        Ok(Rewind {
+            retentions: retentions.collect(),
+            namespaces,
+            to,
+            until,
+            start,
+            omissions,
+            options,
+            client,
+        })
     }
 
     /// Rewinds the keys, and passes the namespace, name and outcome of each to `report`. Returns the moment
@@ -259,6 +272,29 @@ impl Rewind {
             restorer: Restorer::connect(endpoint, name, feed, self.options.overwrite, self.options.expire)?,
         })
     }
+}
+
+/// Returns a warning for each kind of keys that `options` select, and that a rewind of `namespaces` does not find.
+fn omissions(client: &mut Client, namespaces: &[String], options: &RewindOptions) -> Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    if let KeySelection::Prefix(prefix) = &options.keys {
+        warnings.extend(hidden_keys(client, namespaces, prefix)?);
+    }
+    if options.namespace.is_some() {
+        return Ok(warnings);
+    }
+
+    let listed = client.ask(&[b"NAMESPACE", b"LIST"])?;
+    let mut others: Vec<_> = listed.items().iter().map(|row| row.field("name").text()).collect();
+    warnings.extend(hidden_namespaces(&others));
+    others.retain(|name| name.parse::<u64>().is_ok() && !namespaces.contains(name));
+    if !others.is_empty() {
+        warnings.push(format!(
+            "warning: these databases have no history, and are left out: {}",
+            others.join(" ")
+        ));
+    }
+    Ok(warnings)
 }
 
 /// A callback that receives each group of keys.

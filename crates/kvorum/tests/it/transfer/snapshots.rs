@@ -72,6 +72,20 @@ fn an_export_without_a_snapshot_needs_a_flag() {
     }
 }
 
+/// Regression test: such an export passed for one of all keys.
+#[test]
+fn an_export_by_a_restricted_user_says_what_it_leaves_out() {
+    let mut rig = Rig::new();
+    rig.execute("MSET a:1 1 b:1 1; ACL SETUSER app on >x ~a:* +@all; ACL SETUSER tenant on >x ~* db=0 +@all");
+    let export = |flags: &str| format!("export all.jsonl --overwrite --scan --requirepass x --user {flags}");
+
+    rig.expect(&export("app"), 0, "the keys that this user may not read are left out");
+    rig.expect(&export("tenant"), 0, "the namespaces that this user may not use are left out");
+    for flags in ["app --prefix a:", "tenant --from 0"] {
+        assert!(!rig.expect(&export(flags), 0, "written").contains("left out"));
+    }
+}
+
 /// Regression test: half of an export was imported with the status 0.
 #[test]
 fn a_truncated_export_is_refused() {
