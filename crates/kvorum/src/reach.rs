@@ -26,15 +26,6 @@ pub(crate) fn is_secured(address: &str, settings: &Settings) -> bool {
     scheme_implies_tls.unwrap_or(has_tls_option)
 }
 
-/// Returns whether to use TLS for the Redis protocol of the node that the settings describe. If that node also accepts
-/// plaintext, its own certificates do not imply TLS, but the options that only a client uses still do.
-pub(crate) fn is_own_node_secured(address: &str, settings: &Settings) -> bool {
-    let is_optional = settings.tls_required == Some(false);
-    let has_client_option =
-        settings.tls_verification.server_name.is_some() || settings.tls_verification.is_skipped;
-    is_secured(address, settings) && (!is_optional || has_client_option)
-}
-
 /// The `Authorization` header for the settings' user and password.
 pub(crate) fn authorization(settings: &Settings) -> Option<String> {
     match (&settings.user, &settings.requirepass) {

@@ -7,7 +7,7 @@ use super::tls::Tls;
 use super::url::Url;
 use crate::address::split;
 use crate::locate;
-use crate::reach::is_own_node_secured;
+use crate::reach::is_secured;
 use crate::settings::{Settings, Sources};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -149,9 +149,8 @@ fn names_other_server(matches: &ArgMatches, url: &Url) -> bool {
 /// Returns the URL of the node that the settings name. Its use of TLS also holds for the address in `-h` and `-p`, because
 /// the configured password goes there too.
 fn configured_url(settings: &Settings) -> Result<Url, String> {
-    let (scheme, address) = split(&settings.resp);
-    let is_implied = is_own_node_secured(address, settings);
-    Ok(Url { is_secured: scheme.unwrap_or(is_implied), ..Url::parse(&format!("redis://{address}"))? })
+    let (_, address) = split(&settings.resp);
+    Ok(Url { is_secured: is_secured(&settings.resp, settings), ..Url::parse(&format!("redis://{address}"))? })
 }
 
 /// Returns the TLS options, or `None` unless TLS `is_implied` by the address or a TLS flag is on the command line.

@@ -2,7 +2,7 @@
 
 use crate::address::split;
 use crate::prompt::{Tls, Url};
-use crate::reach::{is_own_node_secured, is_secured};
+use crate::reach::is_secured;
 use crate::settings::Settings;
 use clap::ArgMatches;
 use kvorum_node::text_file::{decode, read_at_most};
@@ -14,9 +14,8 @@ const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 
 /// Returns the node that the settings name.
 pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
-    let (scheme_implies_tls, address) = split(&settings.resp);
-    let uses_tls = scheme_implies_tls.unwrap_or(is_own_node_secured(address, settings));
-    let tls = if uses_tls { Some(handshake(settings)?) } else { None };
+    let (_, address) = split(&settings.resp);
+    let tls = if is_secured(&settings.resp, settings) { Some(handshake(settings)?) } else { None };
     Ok(Endpoint {
         user: settings.user.clone(),
         password: settings.requirepass.clone(),

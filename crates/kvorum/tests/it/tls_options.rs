@@ -47,4 +47,14 @@ fn every_subcommand_reaches_a_node_whose_certificate_lacks_its_address() {
     // The certificate lacks the address, which only a handshake can find.
     let error = String::from_utf8(export("--tls-authority certificate.pem").stderr).unwrap();
     assert!(error.contains("certificate") && !error.contains("only TLS"), "{error}");
+
+    // Regression: neither did the certificates in the settings.
+    fs::write(dir.path().join("node.toml"), "tls = \"optional\"\ntls_authority = \"certificate.pem\"\n")
+        .unwrap();
+    for line in ["export all.jsonl --overwrite --config node.toml", "cli --config node.toml ping"] {
+        let output =
+            run(program().current_dir(&dir).env("KVORUM_RESP", resp.to_string()).args(line.split(' ')));
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(error.contains("certificate") && !error.contains("only TLS"), "{line}: {error}");
+    }
 }
