@@ -214,6 +214,9 @@ impl Site {
                 }
                 _ => {
                     self.check_is_empty(&info, source).await?;
+                    if info.settings.link().covers_cluster {
+                        self.check_no_own_definitions(&info, source).await?;
+                    }
                     copying
                 }
             };

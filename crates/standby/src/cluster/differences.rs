@@ -4,7 +4,7 @@ use super::catalog::{Catalog, CatalogEntry};
 use super::users::{NOT_PERMITTED, UserList};
 use crate::messages::Request;
 use crate::peer::Peer;
-use crate::site::{Result, Site};
+use crate::site::{Result, Site, failure};
 use crate::status::USERS_NOTE;
 use kvorum_history::Stamp;
 use kvorum_node::{Mode, NamespaceInfo, Text};
@@ -81,11 +81,35 @@ fn compare_catalogs(primary: &Catalog, standby: &Catalog) -> Vec<String> {
     found
 }
 
+/// Returns the description of a function library or an index that `own` has, and `source` lacks or defines otherwise.
+fn own_definition(own: &Catalog, source: &Catalog) -> Option<String> {
+    let mut libraries = own.libraries.rows.iter();
+    if let Some((name, _)) = libraries.find(|(name, row)| source.libraries.rows.get(*name) != Some(row)) {
+        return Some(format!("the function library {name}"));
+    }
+
+    own.namespaces.iter().find_map(|entry| {
+        let theirs = &source.namespaces.iter().find(|other| other.name == entry.name)?.settings.indexes;
+        let (name, _) =
+            entry.settings.indexes.iter().find(|(name, index)| theirs.get(name) != Some(index))?;
+        Some(format!("the index {} of namespace {}", name.escape_debug(), entry.name))
+    })
+}
+
 fn by_name(users: impl IntoIterator<Item = (Text, Text)>) -> BTreeMap<String, Text> {
     users.into_iter().map(|(name, rules)| (name.0.escape_ascii().to_string(), rules)).collect()
 }
 
 impl Site {
+    /// Fails if a copy of the cluster at `source` would remove or change a function library or an index of this one.
+    pub(crate) async fn check_no_own_definitions(&self, holder: &NamespaceInfo, source: &str) -> Result<()> {
+        let theirs = Peer::new(self, holder, source)?.ask_json(Request::Catalog { closes: false }).await?;
+        let Some(definition) = own_definition(&self.catalog(Stamp::default()), &theirs) else {
+            return Ok(());
+        };
+        Err(failure(format!("a copy of {source} would replace {definition}: to discard it, add REPLACE")))
+    }
+
     /// Returns a sentence for each difference between this cluster and the side of its link at the address `other`: in
     /// namespaces, libraries, settings and users. `holder` stores the link. `is_primary` says whether this cluster is the
     /// primary, which decides how the sentences name the two sides.

@@ -35,7 +35,7 @@ pub(super) fn commands() -> [Command; 9] {
             command("follow", "At the standby: copy a source, and follow its changes"),
             other("SOURCE"),
         )
-        .arg(flag("replace", "Discard the keys that the standby has")),
+        .arg(flag("replace", "Discard the keys, indexes and function libraries that the standby has")),
         command("status", "Show the role and the lag").arg(
             wait.help("Wait this long for it to be a standby that is less than a second behind, or fail"),
         ),
@@ -92,6 +92,10 @@ pub(super) fn run(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<dyn 
                 && action == "promote"
             {
                 print_line!("writes that the former primary accepted after {time} may be missing");
+            }
+            // Only a switch within the cluster ends with the role that it began with.
+            if action == "switch" && field(&status, "role").as_deref() == Some("primary") {
+                print_line!("the history of the namespace begins here, and earlier cursors are invalid");
             }
         }
     }

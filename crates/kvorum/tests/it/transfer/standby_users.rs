@@ -40,6 +40,25 @@ fn an_administrator_with_the_rules_of_the_source_is_revoked_with_it() {
     assert_ne!(west.node.connect().call(&["AUTH", "app", "secret"]), Reply::ok());
 }
 
+/// Regression test: a cluster without keys lost them without a question.
+#[test]
+fn a_cluster_with_its_own_library_or_index_follows_only_with_replace() {
+    let mut east = Rig::new();
+    let mut west = Rig::new();
+    east.execute(&format!("STANDBY CLUSTER ADD redis://{}", west.address));
+    let follow = format!("standby follow redis://{}", east.address);
+
+    let library = ["FUNCTION", "LOAD", "#!lua name=own\nredis.register_function('f', function() end)"];
+    west.client.call(&library);
+    west.expect(&follow, 1, "the function library own");
+    east.client.call(&library);
+
+    west.execute("FT.CREATE tags SCHEMA tag TAG");
+    west.expect(&follow, 1, "the index tags of namespace 0");
+    east.execute("FT.CREATE tags SCHEMA tag TAG");
+    west.expect(&follow, 0, "");
+}
+
 /// Regression test: the standby served all keys of its source without a login.
 #[test]
 fn an_open_standby_neither_follows_nor_succeeds_a_source_that_needs_a_login() {
