@@ -20,6 +20,15 @@ fn is_refused(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with("READONLY") && text.contains("expiry active"))
 }
 
+/// Regression test: the command names no keys, and deleted those of the import.
+#[test]
+fn no_other_client_deletes_the_documents_of_an_unfinished_import() {
+    let mut rig = with_unfinished_import();
+    rig.execute("FT.CREATE all SCHEMA tag TAG");
+    assert!(is_refused(&rig.call("FT.DROPINDEX all DD")));
+    rig.execute("FT.DROPINDEX all");
+}
+
 /// Regression test: such writes succeeded, and their keys never expired.
 #[test]
 fn no_other_client_stores_a_key_beside_an_unfinished_import() {

@@ -1,6 +1,7 @@
 //! Deletes the documents of an index, and ends the indexes and the held expiry of a flushed namespace.
 
 use crate::execute::caller::{Execution, lost_invalidations};
+use crate::execute::imports::check_not_imported;
 use crate::execute::permitted_scan::pattern_of_prefix;
 use crate::session::Session;
 use bytes::Bytes;
@@ -19,6 +20,10 @@ impl Session {
         definition: &IndexDefinition,
         schema: &Schema,
     ) -> Result<(), ErrorReply> {
+        if !self.is_import_source {
+            check_not_imported(&self.shared.node, self.namespace)?;
+        }
+
         for prefix in schema.disjoint_prefixes() {
             let pattern = pattern_of_prefix(prefix);
             let mut cursor = Bytes::from_static(b"0");
