@@ -169,8 +169,8 @@ impl Schedule {
         }
     }
 
-    /// Reports if the responsible node takes no backups, as it does without a word if it lacks `backup_to`. `watched` is
-    /// for how long another node has been responsible, in whole ticks.
+    /// Reports if the responsible node lacks the settings of this one, which it cannot know. `watched` is for how long
+    /// another node has been responsible, in whole ticks.
     fn watch_leader(&self, node: &Node, watched: &mut Duration) {
         *watched += TICK;
         let age_max = self.settings.every.saturating_mul(2).saturating_add(OVERDUE_MARGIN);
@@ -182,19 +182,25 @@ impl Schedule {
         }
 
         // If the bucket cannot be read, the responsible node says so.
-        let supervisor = Arc::new(Glance::default());
-        let listed = Repository::open(&self.settings, &self.url, supervisor).and_then(|all| all.backups());
-        let Ok(listed) = listed else { return };
+        let Ok(shortfall) = self.shortfall(node, age_max) else { return };
+        node.set_backup_problem(shortfall.map(|(what, setting)| {
+            format!("{} {what}: check that the leader of the control plane has this `{setting}`", self.url)
+        }));
+    }
 
+    /// Returns what the bucket lacks of the backups that this node would take, and the setting that asks for it.
+    fn shortfall(&self, node: &Node, age_max: Duration) -> Result<Option<(&str, &str)>, String> {
+        let repository = Repository::open(&self.settings, &self.url, Arc::new(Glance::default()))?;
+        let times = repository.backups()?.times;
         let is_recent =
             |taken_ms: &u64| Duration::from_millis(node.now_ms().saturating_sub(*taken_ms)) < age_max;
-        let problem = (!listed.times.iter().any(is_recent)).then(|| {
-            format!(
-                "{} has no recent backup: check that the leader of the control plane has this `backup_to`",
-                self.url
-            )
-        });
-        node.set_backup_problem(problem);
+        if !times.iter().any(is_recent) {
+            return Ok(Some(("has no recent backup", "backup_to")));
+        }
+
+        let lacks_encryption = !self.settings.recipients.is_empty()
+            && repository.previous(&times)?.is_some_and(|newest| !newest.is_encrypted);
+        Ok(lacks_encryption.then_some(("gets unencrypted backups", "backup_recipients")))
     }
 
     fn until_due(&self, node: &Node, newest_ms: u64) -> Duration {

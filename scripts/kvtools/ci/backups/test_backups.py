@@ -3,6 +3,7 @@
 import itertools
 import re
 import ssl
+import subprocess
 import threading
 import time
 from collections import Counter
@@ -124,6 +125,17 @@ def test_leader_without_schedule(rig: Rig) -> None:
     follower = rig.cluster.add("--join", leader.peer, "--backup-to", rig.url, "--backup-every", "1s")
     follower.start()
     until("the follower reports it", 180, lambda: "has no recent backup" in poll(follower, "/v1/status"), every=1)
+
+
+def test_leader_without_recipients(rig: Rig) -> None:
+    """Regression test: the backups were not encrypted, and nothing said so."""
+    identity = subprocess.check_output(["age-keygen"], text=True)
+    recipient = subprocess.check_output(["age-keygen", "-y"], input=identity, text=True).strip()
+    schedule = ["--backup-to", rig.url, "--backup-every", "1s"]
+    [leader] = rig.cluster.start(1, *schedule)
+    follower = rig.cluster.add("--join", leader.peer, *schedule, "--backup-recipients", recipient)
+    follower.start()
+    until("the follower reports it", 180, lambda: "gets unencrypted backups" in poll(follower, "/v1/status"), every=1)
 
 
 def test_restart(rig: Rig) -> None:

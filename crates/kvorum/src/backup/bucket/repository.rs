@@ -32,7 +32,7 @@ pub(crate) struct Manifest {
 pub(crate) struct Previous {
     /// The id of their store or cluster.
     pub(crate) owner: String,
-    pub(super) is_encrypted: bool,
+    pub(crate) is_encrypted: bool,
     /// The index of the newest intact manifest, if there is one.
     pub(crate) index: Option<Page>,
 }
