@@ -12,7 +12,7 @@ const PEER_ADDRESS: &str = "127.0.0.1:7379";
 /// Binds the peer port and returns the node's cluster settings; `None` for a standalone node. `bound` holds
 /// the client listeners.
 pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<ClusterSettings>, String> {
-    if settings.peer.is_none() && settings.peers.is_empty() && settings.join.is_none() {
+    if !settings.is_clustered() {
         return Ok(None);
     }
     if !settings.peers.is_empty() && settings.join.is_some() {

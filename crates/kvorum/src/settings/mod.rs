@@ -171,6 +171,7 @@ impl Settings {
         refuse_clearing(&file, &environment, &flags)?;
         settings.apply(&environment)?;
         settings.apply(&flags)?;
+        settings.refuse_empty_membership(&file, environment.iter().chain(&flags))?;
 
         if let Some(file) = &settings.requirepass_file {
             let password = secrets::read_password(file)
@@ -178,6 +179,29 @@ impl Settings {
             settings.requirepass = Some(password);
         }
         Ok(settings)
+    }
+
+    /// Fails if a node with a name would be standalone because its `join` or `peers` is empty, as it is if a script passes on
+    /// an unset variable. An empty value that clears one of the `file` is intended.
+    fn refuse_empty_membership<'a>(
+        &self,
+        file: &[Assignment],
+        mut overrides: impl Iterator<Item = &'a Assignment>,
+    ) -> Result<(), SettingsError> {
+        let is_membership = |given: &&Assignment| matches!(given.setting.name, "join" | "peers");
+        if self.name.is_none() || self.is_clustered() || file.iter().any(|given| is_membership(&given)) {
+            return Ok(());
+        }
+
+        let Some(empty) = overrides.find(is_membership) else { return Ok(()) };
+        let problem =
+            "the value is empty, so this node would be standalone: give an address, or leave the setting out";
+        Err(SettingsError::new(&empty.place, problem.to_owned()))
+    }
+
+    /// Returns whether the settings describe a node of a cluster.
+    pub(crate) fn is_clustered(&self) -> bool {
+        self.peer.is_some() || !self.peers.is_empty() || self.join.is_some()
     }
 
     /// Applies the assignments of one source. A secret that it gives directly or as a file overrides both forms from

@@ -282,3 +282,14 @@ fn the_page_of_settings_is_current() {
         "docs/reference/configuration.md is stale: UPDATE_DOCS=1 cargo test -p kvorum --bins"
     );
 }
+
+/// Regression test: the node was standalone, and acknowledged writes.
+#[test]
+fn a_named_node_with_an_empty_join_is_refused() {
+    assert!(problem(None, &[], &[("name", "n4"), ("join", "")]).contains("would be standalone"));
+    assert!(problem(None, &[("KVORUM_PEERS", "")], &[("name", "n4")]).contains("would be standalone"));
+
+    let (cleared, _folder) =
+        sources(Some("name = \"n4\"\njoin = \"127.0.0.1:7379\"\n"), &[], &[("join", "")]);
+    assert!(!Settings::load(&cleared).unwrap().is_clustered());
+}
