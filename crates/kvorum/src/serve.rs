@@ -87,24 +87,15 @@ pub(crate) fn serve(
     reload::on_hangup(reloads, bound.shutdown_handle())?;
 
     let lines = StartLines::of(settings, server.max_clients, &bound, cluster_settings.as_ref(), &node);
-    // In the place of `redis-server`, the start is reported as a single line of the log.
-    let is_ready = if redis.is_some() { lines.log_start(&node, began) } else { lines.say(&node, began) };
-    if let Some(redis) = &mut redis {
-        redis.announce()?;
-    }
-    notify::ready();
-
-    if !is_ready {
-        say_when_ready(lines, &node, bound.shutdown_handle(), began)?;
-    }
-    stop_when_removed(&node, bound.shutdown_handle())?;
+    let running = bound.shutdown_handle();
+    stop_when_removed(&node, running.clone())?;
 
     let scheduled_backups = backup_schedule.map(|schedule| schedule.start(&node)).transpose()?;
     let scheduled_saves = SaveSchedule::start(&snapshotter, &node)?;
     let served = bound
         .logging(log::last_lines())
         .tidying(allocator::collect)
-        .run(node.clone())
+        .run_announcing(node.clone(), || announce(lines, &node, redis.as_deref_mut(), running, began))
         .map_err(|error| error.to_string());
 
     drop((scheduled_backups, scheduled_saves));
@@ -117,6 +108,24 @@ pub(crate) fn serve(
         return Err(obstacle.to_owned());
     }
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed).and(saved) }
+}
+
+/// Tells the user and the service manager that the node has started.
+fn announce(
+    lines: StartLines,
+    node: &Node,
+    redis: Option<&mut RedisServer>,
+    running: ShutdownHandle,
+    began: Instant,
+) -> Result<(), String> {
+    // In the place of `redis-server`, the start is reported as a single line of the log.
+    let is_ready = if redis.is_some() { lines.log_start(node, began) } else { lines.say(node, began) };
+    if let Some(redis) = redis {
+        redis.announce()?;
+    }
+    notify::ready();
+
+    if is_ready { Ok(()) } else { say_when_ready(lines, node, running, began) }
 }
 
 /// Binds the listeners for clients: those of the settings, the addresses of a Redis configuration, and the Unix socket.

@@ -23,7 +23,8 @@ pub(super) struct KeptFiles {
     data: PathBuf,
     dump: PathBuf,
     log: AppendOnlyFiles,
-    /// Whether the append-only files are in use. It follows the setting `appendonly` through `switch_log`.
+    /// Whether the append-only files are in use. They stay so after `appendonly` is switched off, because the
+    /// configuration of the next server may still ask for them.
     keeps_log: AtomicBool,
     /// Whether the way back leads to Valkey.
     is_of_valkey: bool,
@@ -75,23 +76,21 @@ impl KeptFiles {
         !self.is_temporary && self.dump.exists() && known::is_known(&self.data, &self.dump) == Ok(true)
     }
 
-    /// Follows a change of `appendonly`. As in Redis, switching it on gives up the log of an earlier server.
-    pub(super) fn switch_log(&self, keeps_log: bool) -> Result<(), String> {
-        if self.keeps_log.load(Relaxed) == keeps_log {
+    pub(super) fn keeps_log(&self) -> bool {
+        self.keeps_log.load(Relaxed)
+    }
+
+    /// Begins to keep the append-only files. As in Redis, that gives up the log of an earlier server.
+    pub(super) fn start_log(&self) -> Result<(), String> {
+        if self.keeps_log() {
             return Ok(());
         }
 
-        let manifest = &self.log.manifest;
-        if keeps_log {
-            if manifest.exists() {
-                known::adopt(&self.data, manifest)?;
-            }
-            self.log.mark_behind()?;
-        } else {
-            // Redis reads the manifest even without `appendonly`, and would stop at the mark.
-            outdated::set_aside(&self.data, manifest)?;
+        if self.log.manifest.exists() {
+            known::adopt(&self.data, &self.log.manifest)?;
         }
-        self.keeps_log.store(keeps_log, Relaxed);
+        self.log.mark_behind()?;
+        self.keeps_log.store(true, Relaxed);
         Ok(())
     }
 
@@ -102,8 +101,9 @@ impl KeptFiles {
         targets: Targets,
         write: impl FnOnce(&File, bool) -> Result<(), String>,
     ) -> Result<(), String> {
-        self.switch_log(targets.log)?;
-        if !targets.dump && !targets.log {
+        if targets.log {
+            self.start_log()?;
+        } else if !targets.dump {
             return Ok(());
         }
 
@@ -150,7 +150,7 @@ impl KeptFiles {
     /// Records that the store may have writes that the files lack.
     fn mark_behind(&self) -> Result<(), String> {
         known::revoke_saved(&self.data)?;
-        if self.keeps_log.load(Relaxed) { self.log.mark_behind() } else { Ok(()) }
+        if self.keeps_log() { self.log.mark_behind() } else { Ok(()) }
     }
 
     fn partial_path(&self) -> PathBuf {

@@ -54,7 +54,7 @@ impl Snapshotter {
     pub(super) fn follow_append_only(&self) -> Result<(), String> {
         let Some(files) = &self.files else { return Ok(()) };
         let _turn = self.take_turn();
-        files.switch_log(self.live.now().append_only == Some(true))
+        if self.live.now().append_only == Some(true) { files.start_log() } else { Ok(()) }
     }
 
     /// Replaces the files while the node serves. If that fails, `dump.rdb` loses its name.
@@ -94,15 +94,18 @@ impl Snapshotter {
 
     fn targets(&self, choice: SaveAtStop, is_final: bool) -> Targets {
         let live = self.live.now();
-        let log = live.append_only == Some(true);
+        let is_append_only = live.append_only == Some(true);
         let has_rules = live.save_rules.as_ref().is_some_and(|rules| !rules.is_empty());
 
         let dump = match choice {
             SaveAtStop::Always => true,
             // Without rules and a log, Redis would load what an earlier `SAVE` has left.
-            SaveAtStop::ByRules => has_rules || !log && self.files.as_ref().is_some_and(KeptFiles::has_dump),
+            SaveAtStop::ByRules => {
+                has_rules || !is_append_only && self.files.as_ref().is_some_and(KeptFiles::has_dump)
+            }
             SaveAtStop::Never => false,
         };
+        let log = is_append_only || is_final && self.files.as_ref().is_some_and(KeptFiles::keeps_log);
         Targets { dump, log, is_final }
     }
 

@@ -71,6 +71,7 @@ impl Directory {
             !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason),
             "{output:?}"
         );
+        assert!(!String::from_utf8_lossy(&output.stdout).contains("Ready"), "{output:?}");
     }
 
     fn cli(&self, arguments: &str) -> String {
@@ -186,6 +187,37 @@ fn a_store_with_lasting_users_is_not_opened_unasked() {
     drop(server);
     let _server = directory.start("");
     assert_eq!(directory.cli("ping"), "PONG");
+}
+
+/// Regression test: the store was served without a login.
+#[test]
+fn a_store_keeps_needing_its_password_without_redis_server() {
+    let directory = Directory::new();
+    drop(directory.start("--requirepass configured"));
+    let data = directory.path("kvorum-data");
+
+    let mut server = Server(crate::process::command(&data, &[]).stdout(Stdio::piped()).spawn().unwrap());
+    let mut printed = String::new();
+    BufReader::new(server.0.stdout.take().unwrap()).read_line(&mut printed).unwrap();
+    assert_eq!(printed, "", "the node has started");
+    assert!(!server.0.wait().unwrap().success());
+
+    Node::start(&data, &["--requirepass", "configured"]).kill();
+    assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::Nil);
+}
+
+/// Regression test: the command succeeded, and the next start undid it and evicted the keys.
+#[test]
+fn a_database_cannot_leave_the_configured_cache_until_the_next_start() {
+    let directory = Directory::new();
+    let _server = directory.start("--maxmemory 3mb --maxmemory-policy allkeys-lru --save");
+    for change in ["eviction noeviction", "max-size off"] {
+        assert!(directory.cli(&format!("namespace set 1 {change}")).contains("maxmemory"));
+    }
+
+    for command in ["create queue max-size 3MiB", "set queue max-size off", "set 1 durability synced"] {
+        assert_eq!(directory.cli(&format!("namespace {command}")), "OK");
+    }
 }
 
 /// Regression test: the limit of the file had no effect under `noeviction`, and evicted after the next start.

@@ -80,6 +80,11 @@ impl Record {
         self.users = users.iter().map(entry).collect();
     }
 
+    /// Returns whether the last start was that of `redis-server`, with a `requirepass`.
+    pub(crate) fn has_password_of_redis(&self) -> bool {
+        self.has_replaced_users && self.password.is_some()
+    }
+
     fn password_hash(&self) -> Option<String> {
         self.password.as_ref().map(|entry| entry.hash.clone())
     }

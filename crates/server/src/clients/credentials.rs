@@ -19,6 +19,9 @@ use tokio::time::{sleep, timeout};
 /// The longest delay before another attempt to apply the credentials.
 const RETRY_EVERY: Duration = Duration::from_secs(2);
 
+const DROPS_PASSWORD: &str = "`redis-server` has served this store with a password, and these settings have none. Set \
+     `requirepass` here too, at least for one start";
+
 /// Reconciles the users with the settings at the start, and returns the task that does so whenever the settings are read
 /// again. In a cluster the first time is also left to that task, and clients wait for it.
 pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = ()> + use<>, String> {
@@ -32,6 +35,10 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
     let mut configured = with_password(settings.requirepass.as_deref());
     if let Some(path) = &settings.users_file {
         configured.users = Some(read(path).await?);
+    }
+
+    if !settings.starts_with_configured_users && drops_password_of_redis(shared, &configured) {
+        return Err(DROPS_PASSWORD.to_owned());
     }
 
     if settings.starts_with_configured_users {
@@ -69,6 +76,16 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
             tokio::join!(follow(&shared, passwords), compare_with_cluster(&shared));
         }
     })
+}
+
+/// Returns whether `redis-server` has last served the store with a `requirepass`, without which it would now be open.
+fn drops_password_of_redis(shared: &Shared, configured: &Configured) -> bool {
+    let settings = shared.settings();
+    let had_password = shared.acl.record.lock().as_ref().is_some_and(Record::has_password_of_redis);
+    had_password
+        && !configured.needs_password()
+        && !settings.reset_default_user
+        && shared.acl.table().is_open(&settings)
 }
 
 fn with_password(password: Option<&str>) -> Configured {

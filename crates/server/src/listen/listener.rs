@@ -240,7 +240,16 @@ impl Bound {
 
     /// Serves `node` until `SHUTDOWN` or the shutdown handle stops the server, then replies to the commands
     /// already read and closes the connections. Blocks the calling thread. The node stays open.
-    pub fn run(mut self, node: Node) -> Result<(), ServeError> {
+    pub fn run(self, node: Node) -> Result<(), ServeError> {
+        self.run_announcing(node, || Ok(()))
+    }
+
+    /// Like [`Bound::run`], and calls `announce` once the users have been accepted. Its error ends the server.
+    pub fn run_announcing(
+        mut self,
+        node: Node,
+        announce: impl FnOnce() -> Result<(), String>,
+    ) -> Result<(), ServeError> {
         let audit = match self.audit.take() {
             Some(opened) => opened,
             None => self.open_audit(&node)?,
@@ -276,6 +285,7 @@ impl Bound {
         let following = runtime.block_on(credentials::start(&shared)).map_err(io::Error::other)?;
         let _credentials = AbortOnDrop(runtime.spawn(following).abort_handle());
 
+        announce().map_err(io::Error::other)?;
         let (workers, senders) = worker::start_all(&shared, self.tidy)?;
         let (unix, _socket_file) = self.unix.unzip();
         let accepting = runtime.block_on(accept_all(&shared, self.listeners, unix, senders));

@@ -148,7 +148,7 @@ impl Session {
                 self.change_node(command, args).await.unwrap_or_else(Reply::Error)
             }
             _ => {
-                let reply = namespace::namespace_command(&self.shared.node, command, args).await;
+                let reply = namespace::namespace_command(&self.shared, command, args).await;
                 let name = match command {
                     SessionCommand::NamespaceCreate => "namespace_created",
                     SessionCommand::NamespaceDrop => "namespace_dropped",

@@ -3,7 +3,7 @@
 
 use super::configuration::set_bytes;
 use crate::shared::Shared;
-use kvorum_node::{Eviction, MAX_SIZE_MIN_BYTES, NamespaceChange, NamespaceId, NamespaceSettings};
+use kvorum_node::{Error, Eviction, MAX_SIZE_MIN_BYTES, NamespaceChange, NamespaceId, NamespaceSettings};
 
 pub(super) const LIMIT: &str = "maxmemory";
 pub(super) const POLICY: &str = "maxmemory-policy";
@@ -14,6 +14,18 @@ pub(crate) const NAMES: [&str; 2] = [LIMIT, POLICY];
 /// Returns the setting with this name, ignoring case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static str> {
     NAMES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+}
+
+/// Fails if `changes` give the numbered database `name` limits that the next start would replace by those of a cache.
+pub(crate) fn check_lasting(shared: &Shared, name: &str, changes: &[NamespaceChange]) -> Result<(), Error> {
+    let is_limit = |change| matches!(change, &NamespaceChange::BytesMax(_) | &NamespaceChange::Eviction(_));
+    let is_database = shared.node.namespace(name.as_bytes()).is_some_and(|id| id.number().is_some());
+    if shared.settings().starts_databases_as_caches && is_database && changes.iter().any(is_limit) {
+        return Err(Error::Invalid(format!(
+            "each start gives database {name} the configured {LIMIT} and its policy: use CONFIG SET, or a named namespace"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the limit of a namespace in bytes, or 0 if it has none, and its policy.

@@ -440,7 +440,7 @@ fn servers_can_share_the_directory_of_their_logs() {
 }
 
 /// Regression tests: an old log of Redis made every snapshot fail once `appendonly` was on, and after that was off again,
-/// the mark in the manifest kept Redis from starting.
+/// Redis did not start, or started empty if its configuration still had `appendonly yes`.
 #[test]
 fn the_log_follows_appendonly_while_the_server_runs() {
     let directory = Directory::new();
@@ -453,15 +453,14 @@ fn the_log_follows_appendonly_while_the_server_runs() {
     directory.cli("config set appendonly yes");
     assert_eq!(directory.cli("save"), "OK");
 
-    directory.cli("config set appendonly no");
-    until("the log has lost its name", || !directory.path(MANIFEST).exists());
-    directory.cli("config set appendonly yes");
-    until("the log is marked", || directory.path(MANIFEST).exists());
     directory.without_store().assert_refused("--appendonly yes", "lacks the latest writes");
 
     directory.cli("config set appendonly no");
+    directory.cli("set k new");
     assert!(server.stop(Signal::TERM));
-    assert!(!directory.path(MANIFEST).exists());
+    assert_eq!(directory.saved_value(""), "new");
+    fs::remove_file(directory.path("dump.rdb")).unwrap();
+    assert_eq!(directory.saved_value("--appendonly yes"), "new");
 }
 
 /// Regression test: a trial beside a running Redis deleted the file to which that was appending.

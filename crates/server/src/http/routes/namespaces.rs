@@ -87,6 +87,8 @@ pub(crate) async fn one(
                 );
                 return Err(ShortResponse::text(StatusCode::CONFLICT, text));
             }
+            crate::status::maxmemory::check_lasting(shared, name, &changes)
+                .map_err(|error| response_to(&error))?;
             let event = caller.event("namespace_changed").with("namespace", name.as_bytes());
             (StatusCode::OK, shared.audit.change(event, namespaces.set(name, changes)).await)
         }

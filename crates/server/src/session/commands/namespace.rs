@@ -1,6 +1,8 @@
 //! `NAMESPACE …` and `CONSISTENCY`.
 
 use crate::session::Session;
+use crate::shared::Shared;
+use crate::status::maxmemory;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand, parse_u64};
 use kvorum_node::{
     Consistency, Error, NamespaceChange, NamespaceId, NamespaceInfo, NamespaceSettings, Node, ReadMode,
@@ -18,19 +20,23 @@ pub(crate) fn list(node: &Node, is_visible: impl Fn(NamespaceId) -> bool) -> Rep
 }
 
 /// `NAMESPACE CREATE name [setting value …]`, `NAMESPACE SET name setting value …`, `NAMESPACE DROP name`.
-pub(crate) async fn namespace_command(node: &Node, command: SessionCommand, args: Args<'_>) -> Reply {
-    match change(node, command, args).await {
+pub(crate) async fn namespace_command(shared: &Shared, command: SessionCommand, args: Args<'_>) -> Reply {
+    match change(shared, command, args).await {
         Ok(()) => Reply::Ok,
         Err(error) => error.reply(),
     }
 }
 
-async fn change(node: &Node, command: SessionCommand, args: Args<'_>) -> Result<(), Error> {
+async fn change(shared: &Shared, command: SessionCommand, args: Args<'_>) -> Result<(), Error> {
     let name = text(args.at(2))?;
-    let namespaces = node.namespaces();
+    let namespaces = shared.node.namespaces();
     match command {
         SessionCommand::NamespaceDrop => namespaces.drop(name).await,
-        SessionCommand::NamespaceSet => namespaces.set(name, changes(args)?).await.map(drop),
+        SessionCommand::NamespaceSet => {
+            let changes = changes(args)?;
+            maxmemory::check_lasting(shared, name, &changes)?;
+            namespaces.set(name, changes).await.map(drop)
+        }
         _ => namespaces.create(name, NamespaceSettings::from_changes(&changes(args)?)?).await.map(drop),
     }
 }
