@@ -29,7 +29,7 @@ use crate::change::Change;
 use crate::discovery::obstacle_to_founding_alone;
 use crate::discovery::{DiscoveryStep, cluster_of, founders, judge};
 use crate::log_tree::FOUNDING;
-use crate::map::{ClusterId, Map, NodeInfo, NodeState};
+use crate::map::{ClusterId, Map, NodeInfo};
 use crate::message::{BootstrapState, Claim, Introduction, JoinReply, Question, decode, encode};
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
@@ -316,6 +316,15 @@ impl Inner {
     /// accept the cluster's calls. Returns `false` if it is refused permanently, and `true` in all other cases.
     async fn ask_to_join(&self, address: &str) -> bool {
         let cluster = self.arrival.lock().joined.as_ref().map(|joined| joined.cluster);
+        match self.may_ask_to_join(address).await {
+            Ok(true) => {}
+            Ok(false) => return false,
+            Err(why) => {
+                self.report_waiting(&why);
+                return true;
+            }
+        }
+
         let question =
             Question::Join { store: self.me, info: self.info.clone(), cluster, replaces: self.replaces };
 
@@ -465,22 +474,5 @@ impl Inner {
             nodes,
             namespaces: self.namespaces.clone(),
         })
-    }
-
-    /// Returns the change that brings this node's row in the map up to date, if one is needed. The current
-    /// life (this run of the process) is registered first, and then any changed address.
-    pub(super) fn own_row_update(&self, map: &Map) -> Option<Change> {
-        let row = map.nodes.get(&self.me).filter(|row| row.state != NodeState::Left)?;
-        let life = self.lives.after(row.info.life);
-        let epoch = row.info.epoch.max(self.info.epoch);
-        // This node's map may not show a registration, so each leader is asked only once.
-        let is_registered = self.leader().is_some() && *self.registered_at.lock() == self.leader();
-
-        let info = if life == row.info.life || is_registered {
-            NodeInfo { epoch, life: row.info.life, protocol: row.info.protocol, ..map.storable(&self.info) }
-        } else {
-            NodeInfo { life, ..row.info.clone() }
-        };
-        (info != row.info).then_some(Change::Join { store: self.me, info, replaces: None })
     }
 }

@@ -53,6 +53,7 @@ async fn a_majority_migrates_and_an_absent_node_follows_when_it_returns() {
     let alone = machines[0].control();
     assert!(alone.change(create("early")).await.is_err());
     assert!(alone.is_migrating() && !alone.must_migrate_store() && !alone.map().is_founded());
+    assert_eq!(alone.upgrade().version, 5);
     assert!(alone.status().trouble.unwrap().ends_with("cannot reach b, c"));
 
     machines[1].start(Bootstrap::Alone).await;

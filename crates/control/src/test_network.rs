@@ -99,6 +99,7 @@ pub(super) struct Machine {
     pub(super) called: Option<&'static str>,
     pub(super) store_id: StoreId,
     pub(super) port: u16,
+    pub(super) zone: &'static str,
     /// Whether the operator has declared that this node replaces another one.
     pub(super) replaces: bool,
     /// The cluster version that its store has recorded, and at which it founds a cluster.
@@ -128,6 +129,7 @@ impl TestNetwork {
             called: None,
             store_id: StoreId(store),
             port: 7000,
+            zone: "",
             replaces: false,
             version: crate::MIGRATED_VERSION,
             dir,
@@ -281,6 +283,7 @@ impl Machine {
             name: self.called.unwrap_or(self.name).into(),
             peer: self.address(),
             protocol: crate::PROTOCOL,
+            zone: self.zone.into(),
             founding_version: self.version,
             epoch: kvorum_sync::Epoch::new(u32::try_from(self.boots).unwrap()).unwrap(),
             ..NodeInfo::default()

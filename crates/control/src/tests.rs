@@ -85,6 +85,28 @@ async fn a_cluster_of_three_survives_the_loss_of_its_leader() {
     }
 }
 
+/// Regression test: the entries of available namespaces got new replicas, which waited for the absent node.
+#[tokio::test(start_paused = true)]
+async fn a_new_zone_enters_the_map_only_while_all_nodes_run() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    crate::repair_tests::stop_all(&mut machines).await;
+
+    machines[0].zone = "east";
+    machines[0].port += 1;
+    for machine in &mut machines[..2] {
+        machine.start(Bootstrap::Alone).await;
+    }
+    let store = machines[0].store_id;
+    let address = machines[0].address();
+    let moved = machines[0].sees("the new address", |map| map.nodes[&store].info.peer == address).await;
+    assert_eq!(moved.nodes[&store].info.zone, "");
+
+    machines[2].start(Bootstrap::Alone).await;
+    machines[0].sees("the zone", |map| map.nodes[&store].info.zone == "east").await;
+    crate::repair_tests::stop_all(&mut machines).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_the_majority_side_of_a_partition_can_change_the_map() {
     let network = TestNetwork::new();

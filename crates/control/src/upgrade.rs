@@ -10,7 +10,7 @@ use crate::detector::{DEAD_AFTER_MICROS, HEARTBEAT_EVERY_MICROS, View};
 use crate::map::Map;
 use crate::{Control, ControlError, MIGRATED_VERSION};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::version::NEWEST;
+use kvorum_catalog::version::{NEWEST, OLDEST};
 use kvorum_sync::StoreId;
 use serde::Serialize;
 use std::time::Duration;
@@ -88,7 +88,13 @@ pub(crate) fn completion(map: &Map, view: &View) -> Option<Change> {
 impl Control {
     /// Returns the cluster version and the releases of all nodes.
     pub fn upgrade(&self) -> Upgrade {
-        self.upgrade_of(&self.map())
+        let map = self.0.map();
+        let mut upgrade = self.upgrade_of(&map);
+        // Until the migration, the operator can still go back to the release of the stored version.
+        if map.is_founded() {
+            upgrade.version = map.finalized.max(OLDEST);
+        }
+        upgrade
     }
 
     /// Returns the progress of an upgrade: the cluster version in `map`, and the newest version that each node can run.

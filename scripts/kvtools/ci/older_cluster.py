@@ -60,6 +60,17 @@ def check_refusal(node: Node, current: str, previous: str) -> None:
     print("ok: a node that is upgraded alone stops, and can go back")
 
 
+def check_no_admission(new: Node, member: Node) -> None:
+    new.bootstrap = ["--join", member.peer]
+    new.launch()
+    until(f"{new.name} stops", BOUND_SECONDS, lambda: not new.is_running(), explain=new.output)
+    assert new.exit_status() == 1 and "--finalize` first" in new.output(), new.output()
+
+    names = [row["name"] for row in member.get_json("/v1/cluster")["nodes"]]
+    assert new.name not in names, names
+    print("ok: a new node stops before it is admitted")
+
+
 def check_migration(nodes: list[Node], current: str, previous: str) -> None:
     for node in nodes:
         node.kill()
@@ -83,12 +94,14 @@ def main() -> None:
     current, previous = sys.argv[1:]
     with tempfile.TemporaryDirectory(prefix="kvorum-older-") as directory:
         nodes = [Node(previous, Path(directory), number) for number in (1, 2, 3)]
+        new = Node(current, Path(directory), 4)
         try:
             found(nodes)
             check_refusal(nodes[0], current, previous)
+            check_no_admission(new, nodes[1])
             check_migration(nodes, current, previous)
         finally:
-            for node in nodes:
+            for node in [*nodes, new]:
                 node.kill()
 
 

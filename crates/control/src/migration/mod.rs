@@ -9,6 +9,7 @@
 //! Until then, [`Control::map`] is empty, so the rest of the node behaves as if it had not joined a cluster yet. Each
 //! step is one durable write, and a node that restarts continues from what it finds.
 
+mod joining;
 mod progress;
 
 pub use progress::MIGRATED_VERSION;

@@ -315,6 +315,10 @@ fn store_named(map: &Map, name: &str) -> Result<StoreId> {
 }
 
 fn no_node(map: &Map, name: &str) -> Error {
+    if !map.is_founded() {
+        return Error::NotNow("this node has no cluster yet: see `kvorum cluster status`".to_owned());
+    }
+
     let members = map.nodes.values().filter(|row| row.state != NodeState::Left);
     let mut names: Vec<&str> = members.map(|row| row.info.name.as_str()).collect();
     names.sort_unstable();
