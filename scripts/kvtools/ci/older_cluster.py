@@ -90,18 +90,32 @@ def check_migration(nodes: list[Node], current: str, previous: str) -> None:
     print("ok: release 0.5.0 runs the migrated cluster")
 
 
+def check_only_voter(nodes: list[Node], current: str, previous: str) -> None:
+    """The only voter of two nodes leads before it has a heartbeat of the other."""
+    found(nodes)
+
+    def only_voter() -> str | None:
+        voters = [row["name"] for row in nodes[0].get_json("/v1/cluster")["nodes"] if row["votes"]]
+        return voters[0] if len(voters) == 1 else None
+
+    name = until("one node votes", BOUND_SECONDS, only_voter)
+    check_refusal(next(node for node in nodes if node.name == name), current, previous)
+
+
 def main() -> None:
     current, previous = sys.argv[1:]
     with tempfile.TemporaryDirectory(prefix="kvorum-older-") as directory:
         nodes = [Node(previous, Path(directory), number) for number in (1, 2, 3)]
+        pair = [Node(previous, Path(directory), number) for number in (5, 6)]
         new = Node(current, Path(directory), 4)
         try:
             found(nodes)
             check_refusal(nodes[0], current, previous)
             check_no_admission(new, nodes[1])
             check_migration(nodes, current, previous)
+            check_only_voter(pair, current, previous)
         finally:
-            for node in [*nodes, new]:
+            for node in [*nodes, *pair, new]:
                 node.kill()
 
 

@@ -19,7 +19,7 @@ use crate::change::Change;
 use crate::decommission::{name_of, names};
 use crate::heartbeat::Report;
 use crate::map::Map;
-use crate::message::{Question, encode};
+use crate::message::{Introduction, Question, decode, encode};
 use crate::network::LinkError;
 use crate::{Control, ControlError, Inner};
 use kvorum_sync::StoreId;
@@ -71,6 +71,12 @@ pub(crate) fn changes(map: &Map, running: &[(StoreId, Readiness)]) -> Vec<Change
 
     let nodes = map.addresses().into_iter().map(|(store, _)| store).collect();
     vec![Change::Finalize { to: MIGRATED_VERSION, nodes }, Change::Finalized { to: MIGRATED_VERSION }]
+}
+
+/// Returns the sender of a reply to [`Question::Hello`], if it is a member that runs release 0.5.0.
+fn member_of_previous_release(map: &Map, reply: &[u8]) -> Option<StoreId> {
+    let Introduction { store, info, .. } = decode(reply).ok()?;
+    (info.protocol <= MIGRATED_VERSION && map.nodes.contains_key(&store)).then_some(store)
 }
 
 impl Control {
@@ -157,12 +163,12 @@ impl Inner {
         }
 
         while !self.map().is_migrated() {
-            if let Some(why) = self.find_earlier_release().await {
-                return self.stop_for(why);
-            }
+            let running = match self.survey().await {
+                Ok(running) => running,
+                Err(why) => return self.stop_for(why),
+            };
 
-            let map = self.map();
-            let changes = changes(&map, &self.readiness_of_running_nodes(&map));
+            let changes = changes(&self.map(), &running);
             let is_due = self.leads() && !self.is_diverged() && !changes.is_empty();
             if is_due && let Err(error) = self.propose(changes).await {
                 tracing::info!("could not migrate the cluster map yet: {error}");
@@ -183,12 +189,13 @@ impl Inner {
         map.addresses().into_iter().filter_map(of_node).collect()
     }
 
-    /// Returns the message for the operator if a node of an earlier release runs below [`MIGRATED_VERSION`].
-    async fn find_earlier_release(&self) -> Option<String> {
+    /// Returns the readiness of all running nodes, including those that have sent no heartbeat yet. Fails with the message
+    /// for the operator if a node of an earlier release runs below [`MIGRATED_VERSION`].
+    async fn survey(&self) -> Result<Vec<(StoreId, Readiness)>, String> {
         let map = self.map();
-        let running = self.readiness_of_running_nodes(&map);
+        let mut running = self.readiness_of_running_nodes(&map);
         if let Some((store, _)) = running.iter().find(|(_, readiness)| *readiness == Readiness::Older) {
-            return Some(format!(
+            return Err(format!(
                 "the node `{}` runs release 0.5.0 below cluster version {MIGRATED_VERSION}. Start this node with release 0.5.0 again and run \
                  `kvorum cluster upgrade --finalize` first, or stop all nodes and then start them with this release",
                 name_of(&map, *store)
@@ -198,20 +205,27 @@ impl Inner {
         // The transport refuses the releases before 0.5.0, so they send no heartbeats.
         let mut silent = self.arrival.lock().known.clone();
         silent.extend(map.addresses());
-        silent.retain(|store, _| *store != self.me && !self.links.is_up(*store));
+        silent.retain(|store, _| *store != self.me && running.iter().all(|(other, _)| other != store));
 
-        let hello = encode(&Question::Hello).ok()?;
+        let hello = encode(&Question::Hello)?;
         let ask = |address| (address, tokio::spawn(self.links.ask(address, hello.clone(), REPLY_TIMEOUT)));
         let asked: Vec<_> = silent.values().map(String::as_str).map(ask).collect();
         for (address, reply) in asked {
-            if let Ok(Err(LinkError::OldRelease(_))) = reply.await {
-                return Some(format!(
-                    "the node at {address} runs release 0.4.0 or an earlier one. Start this node with its former release again and upgrade the \
-                     cluster through release 0.5.0, or stop all nodes and then start them with this release"
-                ));
+            match reply.await {
+                Ok(Err(LinkError::OldRelease(_))) => {
+                    return Err(format!(
+                        "the node at {address} runs release 0.4.0 or an earlier one. Start this node with its former release again and upgrade the \
+                         cluster through release 0.5.0, or stop all nodes and then start them with this release"
+                    ));
+                }
+                // The only voter of a cluster leads before the first heartbeat of a running node has arrived.
+                Ok(Ok(reply)) => running.extend(
+                    member_of_previous_release(&map, &reply).map(|store| (store, Readiness::Starting)),
+                ),
+                _ => {}
             }
         }
-        None
+        Ok(running)
     }
 
     /// Asks the node to stop, unless the map has been migrated meanwhile. Nothing is recorded, so that the directory
