@@ -338,6 +338,9 @@ impl Site {
             _ if other.is_open == Some(true) && !self.server.is_open() => {
                 "would serve all keys without a login: set `requirepass` there first".to_owned()
             }
+            _ if !other.has_request_ids => {
+                "is below cluster version 6, and would execute retried requests again: finalize its upgrade first".to_owned()
+            }
             _ if with_held_expiry.is_some() => {
                 let name = with_held_expiry.map_or("", |member| &member.name);
                 format!("may lack the keys whose expiry is held in namespace {name}")

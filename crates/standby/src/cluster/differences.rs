@@ -89,9 +89,10 @@ fn own_definition(own: &Catalog, source: &Catalog) -> Option<String> {
     }
 
     own.namespaces.iter().find_map(|entry| {
-        let theirs = &source.namespaces.iter().find(|other| other.name == entry.name)?.settings.indexes;
+        let theirs = source.namespaces.iter().find(|other| other.name == entry.name);
+        let their_index = |name: &str| theirs?.settings.indexes.get(name);
         let (name, _) =
-            entry.settings.indexes.iter().find(|(name, index)| theirs.get(name) != Some(index))?;
+            entry.settings.indexes.iter().find(|(name, index)| their_index(name) != Some(index))?;
         Some(format!("the index {} of namespace {}", name.escape_debug(), entry.name))
     })
 }

@@ -56,6 +56,10 @@ fn a_cluster_with_its_own_library_or_index_follows_only_with_replace() {
     west.execute("FT.CREATE tags SCHEMA tag TAG");
     west.expect(&follow, 1, "the index tags of namespace 0");
     east.execute("FT.CREATE tags SCHEMA tag TAG");
+
+    west.execute("NAMESPACE CREATE own; SELECT own; FT.CREATE names SCHEMA name TAG");
+    west.expect(&follow, 1, "the index names of namespace own");
+    west.execute("FT.DROPINDEX names");
     west.expect(&follow, 0, "");
 }
 
