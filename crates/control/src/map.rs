@@ -337,7 +337,7 @@ pub struct Map {
     /// The planner's decisions about load and size.
     #[serde(default, skip_serializing_if = "Decisions::is_empty")]
     pub decisions: Decisions,
-    /// The permission to stop. It is not used before cluster version 6.
+    /// The permission to stop.
     #[serde(default, skip_serializing_if = "StopPermit::is_unused")]
     pub stop_permit: StopPermit,
     /// An epoch that no dropped namespace has exceeded. New groups begin above it, so that no version which a client has

@@ -26,11 +26,11 @@ function explain(error) {
 const PREVIEWS = 25;
 const PREVIEW_BYTES = 256;
 
-/** Runs `HISTORY` or `CHANGES`. The details are left out until an upgrade is finalized.
+/** Runs `HISTORY` or `CHANGES`.
  * @param {string} namespace
  * @param {import("./api.js").Command} command */
 export const withDetails = (namespace, command) =>
-  query(namespace, [...command, "WITHELEMENTS", "WITHCAUSE"]).catch((error) => (error.message.includes("cluster version") ? query(namespace, command) : explain(error)));
+  query(namespace, [...command, "WITHELEMENTS", "WITHCAUSE"]).catch(explain);
 
 /** Adds the beginnings of the first strings. `WITHVALUES` would load them whole, however large they are.
  * @param {string} namespace

@@ -152,7 +152,7 @@ class Scenario:
         self._check_features(f"in {groups} groups {when}")
 
     def _check_features(self, when: str) -> None:
-        """Checks that every node offers what needs cluster version 4, 5 or 6. The workloads also read the history."""
+        """Checks that every node offers the features of the previous release. The workloads also read the history."""
         for node in self.cluster.nodes:
             value = f"{node.name} {when}"
             self.client.retry(["MSET", *(word for key in SCATTERED for word in (key, value))])

@@ -6,7 +6,7 @@ use kvorum_node::STRONG_NAMESPACES;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause before another attempt, for a cluster that has no majority yet or whose upgrade is not finalized.
+/// The pause before another attempt, for a cluster that has no majority yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Creates the configured databases that do not exist yet.

@@ -6,8 +6,6 @@ use kvorum_model::{Args, Publication, Reply, resolve_forwarded};
 use kvorum_node::{NamespaceId, Request, Session};
 
 /// Runs a write on behalf of the server, and returns its reply once it is durable, or `None` if it failed.
-///
-/// No client waits for the outcome, so the write gets no automatic idempotency key.
 pub(crate) async fn run_internal(shared: &Shared, namespace: NamespaceId, words: &[&[u8]]) -> Option<Reply> {
     let args = Args::new(words);
     let request = Request { namespace, spec: resolve_forwarded(args).ok()?, args };
