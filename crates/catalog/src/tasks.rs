@@ -1,10 +1,11 @@
 //! Helpers for running futures concurrently and for offloading blocking work.
 
 use crate::error::{Error, Result};
+use std::any::Any;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 /// A boxed future that can be sent to another thread.
 ///
@@ -57,9 +58,23 @@ pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> 
     spawn_boxed(Box::pin(task))
 }
 
+/// Starts `work` on the blocking thread pool, and returns a future for its result. Unlike with
+/// `tokio::task::spawn_blocking`, all such tasks share the code that runs them.
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> {
+    type AnyResult = Box<dyn Any + Send>;
+    fn spawn_boxed(work: Box<dyn FnOnce() -> AnyResult + Send>) -> JoinHandle<AnyResult> {
+        tokio::task::spawn_blocking(work)
+    }
+
+    let running = spawn_boxed(Box::new(move || Box::new(work())));
+    async { Ok(*running.await?.downcast().expect("the task returns the result of `work`")) }
+}
+
 /// Runs `work`, which may wait for the disk, on the blocking thread pool.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = spawn_blocking(work).await;
     done.map_err(|error| Error::Storage(format!("a background read of the store was aborted: {error}")))?
 }
 

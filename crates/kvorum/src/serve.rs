@@ -59,6 +59,9 @@ pub(crate) fn serve(
 
     let files = redis.as_deref().map_or_else(|| RedisFiles::in_directory(&settings.data), RedisServer::files);
     let node = open_node(settings, node, &files, redis.as_deref())?;
+    if redis.is_none() {
+        kvorum_server::check_password_of_redis(&node, &server)?;
+    }
 
     let snapshotter = files.keep(settings, &node, bound.live_settings())?;
     let mut bound = bound.with_snapshots(Arc::clone(&snapshotter) as _);

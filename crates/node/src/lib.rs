@@ -57,13 +57,13 @@ pub use kvorum_catalog::indexes::IndexDefinition;
 pub use kvorum_catalog::keys::end_of_prefix;
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{
-    DATABASES_MAX, Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES,
+    DATABASES_MAX, Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES, database_number,
 };
 pub use kvorum_catalog::problem::{Problem, Severity};
 pub use kvorum_catalog::settings::{
     Conflicts, MAX_SIZE_MIN_BYTES, NAMESPACES_MAX, NamespaceChange, NamespaceSettings, REPLICATION_MAX,
 };
-pub use kvorum_catalog::tasks::spawn;
+pub use kvorum_catalog::tasks::{spawn, spawn_blocking};
 pub use kvorum_catalog::users::{Text, Users, UsersChange};
 pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};

@@ -30,6 +30,7 @@ pub use acl::file::{check_users_file, check_users_of_redis};
 pub use base::process::{host_name, machine_bytes, resident_bytes};
 pub use base::save_rules::SaveRules;
 pub use base::snapshots::{SaveAtStop, Snapshots};
+pub use clients::credentials::check_password_of_redis;
 pub use kvorum_standby::{Credentials, Login};
 pub use listen::listener::{BindError, Bound, ServeError, Server};
 pub use net::tls::{ClientTls, TlsSettings};

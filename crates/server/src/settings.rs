@@ -55,8 +55,6 @@ pub struct ServerSettings {
     pub listens_at_resp: bool,
     /// Whether `CONFIG SET maxmemory` and its policy apply to all numbered databases, instead of the selected namespace.
     pub limits_all_databases: bool,
-    /// Whether this start has made all numbered databases caches, as the next one will again.
-    pub starts_databases_as_caches: bool,
     /// Whether the users are a part of the configuration, from which the program generates `users_file`, if there is one.
     /// `CONFIG REWRITE` then saves them, instead of `ACL SAVE`.
     pub has_users_in_configuration: bool,
@@ -195,7 +193,6 @@ impl Default for ServerSettings {
             resp: (Ipv4Addr::LOCALHOST, 6379).into(),
             listens_at_resp: true,
             limits_all_databases: false,
-            starts_databases_as_caches: false,
             has_users_in_configuration: false,
             is_store_temporary: false,
             save_rules: None,

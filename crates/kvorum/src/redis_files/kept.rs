@@ -23,8 +23,7 @@ pub(super) struct KeptFiles {
     data: PathBuf,
     dump: PathBuf,
     log: AppendOnlyFiles,
-    /// Whether the append-only files are in use. They stay so after `appendonly` is switched off, because the
-    /// configuration of the next server may still ask for them.
+    /// Whether the append-only files are in use. They stay so until the stop, even if `appendonly` is switched off.
     keeps_log: AtomicBool,
     /// Whether the way back leads to Valkey.
     is_of_valkey: bool,
@@ -103,7 +102,11 @@ impl KeptFiles {
     ) -> Result<(), String> {
         if targets.log {
             self.start_log()?;
-        } else if !targets.dump {
+        } else if targets.is_final && self.keeps_log.swap(false, Relaxed) {
+            // Redis reads the manifest even without `appendonly`, and would stop at the mark.
+            outdated::set_aside(&self.data, &self.log.manifest)?;
+        }
+        if !targets.dump && !targets.log {
             return Ok(());
         }
 

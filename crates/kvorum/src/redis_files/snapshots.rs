@@ -105,7 +105,8 @@ impl Snapshotter {
             }
             SaveAtStop::Never => false,
         };
-        let log = is_append_only || is_final && self.files.as_ref().is_some_and(KeptFiles::keeps_log);
+        // The configuration of the next server may still ask for a log that has been switched off.
+        let log = is_append_only || is_final && dump && self.files.as_ref().is_some_and(KeptFiles::keeps_log);
         Targets { dump, log, is_final }
     }
 

@@ -172,7 +172,6 @@ impl RedisServer {
         let mut settings = self.translation.initial.server_settings();
         settings.listens_at_resp = false;
         settings.limits_all_databases = true;
-        settings.starts_databases_as_caches = self.translation.initial.cache_bytes().is_some();
         settings.has_users_in_configuration = self.has_users_in_configuration;
         settings.starts_with_configured_users = true;
         settings.is_store_temporary = self.temporary.is_some();

@@ -181,14 +181,14 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Fails if a node with a name would be standalone because its `join` or `peers` is empty, as it is if a script passes on
+    /// Fails if a node with a name would be standalone because its `join`, `peer` or `peers` is empty, as it is if a script passes on
     /// an unset variable. An empty value that clears one of the `file` is intended.
     fn refuse_empty_membership<'a>(
         &self,
         file: &[Assignment],
         mut overrides: impl Iterator<Item = &'a Assignment>,
     ) -> Result<(), SettingsError> {
-        let is_membership = |given: &&Assignment| matches!(given.setting.name, "join" | "peers");
+        let is_membership = |given: &&Assignment| matches!(given.setting.name, "join" | "peer" | "peers");
         if self.name.is_none() || self.is_clustered() || file.iter().any(|given| is_membership(&given)) {
             return Ok(());
         }

@@ -193,7 +193,14 @@ fn a_store_with_lasting_users_is_not_opened_unasked() {
 #[test]
 fn a_store_keeps_needing_its_password_without_redis_server() {
     let directory = Directory::new();
-    drop(directory.start("--requirepass configured"));
+    fs::write(directory.path("redis.conf"), "port 0\nunixsocket s\nmemory 256MiB\nloglevel nothing\n")
+        .unwrap();
+    let server = Server::start(&mut directory.command("redis-server", "redis.conf"));
+    directory.cli("config set requirepass configured");
+    for command in ["config rewrite", "save"] {
+        assert_eq!(directory.cli(&format!("-a configured {command}")), "OK");
+    }
+    drop(server);
     let data = directory.path("kvorum-data");
 
     let mut server = Server(crate::process::command(&data, &[]).stdout(Stdio::piped()).spawn().unwrap());
@@ -201,6 +208,7 @@ fn a_store_keeps_needing_its_password_without_redis_server() {
     BufReader::new(server.0.stdout.take().unwrap()).read_line(&mut printed).unwrap();
     assert_eq!(printed, "", "the node has started");
     assert!(!server.0.wait().unwrap().success());
+    assert!(directory.path("dump.rdb").exists());
 
     Node::start(&data, &["--requirepass", "configured"]).kill();
     assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::Nil);
@@ -210,9 +218,10 @@ fn a_store_keeps_needing_its_password_without_redis_server() {
 #[test]
 fn a_database_cannot_leave_the_configured_cache_until_the_next_start() {
     let directory = Directory::new();
-    let _server = directory.start("--maxmemory 3mb --maxmemory-policy allkeys-lru --save");
-    for change in ["eviction noeviction", "max-size off"] {
-        assert!(directory.cli(&format!("namespace set 1 {change}")).contains("maxmemory"));
+    let _server = directory.start("--save");
+    directory.cli("config set maxmemory 3mb maxmemory-policy allkeys-lru");
+    for change in ["set 1 eviction noeviction", "set 1 max-size off", "create 21 eviction noeviction"] {
+        assert!(directory.cli(&format!("namespace {change}")).contains("maxmemory"), "{change}");
     }
 
     for command in ["create queue max-size 3MiB", "set queue max-size off", "set 1 durability synced"] {

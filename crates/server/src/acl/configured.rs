@@ -75,6 +75,12 @@ impl Record {
         }
     }
 
+    /// Like [`Record::note`], for `redis-server`, which replaces all users at each start.
+    pub(crate) fn note_of_redis(&mut self, configured: &Configured) {
+        self.note(configured);
+        self.has_replaced_users = true;
+    }
+
     pub(crate) fn note_file(&mut self, users: &FileUsers) {
         let entry = |(name, rules): (&Bytes, &Vec<u8>)| (Text(name.clone()), Entry { hash: hash(rules) });
         self.users = users.iter().map(entry).collect();

@@ -6,10 +6,11 @@ use super::renewal::{change, reload_users};
 use super::users_file::{read, update_record};
 use crate::acl::configured::{self, Configured, Reader, Record, Rows};
 use crate::acl::trust::POLL_EVERY;
-use crate::acl::{DEFAULT, User, UserTable, audit, hash};
+use crate::acl::{DEFAULT, User, UserTable, audit, file, hash};
+use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use kvorum_model::ErrorReply;
-use kvorum_node::Text;
+use kvorum_node::{Node, Text};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -28,8 +29,7 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
     let mut passwords = shared.configured_password();
     shared.acl.trust.set_withheld(true);
     reload_users(shared);
-    let stored = shared.node.credentials_record().map_err(|error| error.to_string())?;
-    *shared.acl.record.lock() = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    *shared.acl.record.lock() = stored_record(&shared.node)?;
 
     let settings = shared.settings();
     let mut configured = with_password(settings.requirepass.as_deref());
@@ -37,18 +37,10 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
         configured.users = Some(read(path).await?);
     }
 
-    if !settings.starts_with_configured_users && drops_password_of_redis(shared, &configured) {
-        return Err(DROPS_PASSWORD.to_owned());
-    }
-
     if settings.starts_with_configured_users {
         let record = shared.acl.record.lock().clone();
         store(shared, |table| configured.replacement(table, record.as_ref())).await?;
-        let note = |record: &mut Record| {
-            record.note(&configured);
-            record.has_replaced_users = true;
-        };
-        update_record(shared, note).await;
+        update_record(shared, |record| record.note_of_redis(&configured)).await;
         warn_if_overridden(shared, &configured);
         shared.acl.trust.set_withheld(false);
     } else if shared.node.is_clustered() {
@@ -78,14 +70,33 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
     })
 }
 
-/// Returns whether `redis-server` has last served the store with a `requirepass`, without which it would now be open.
-fn drops_password_of_redis(shared: &Shared, configured: &Configured) -> bool {
+/// Fails if `redis-server` has last served the store of `node` with a `requirepass`, and `settings` would leave it open.
+pub fn check_password_of_redis(node: &Node, settings: &ServerSettings) -> Result<(), String> {
+    let had_password = stored_record(node)?.is_some_and(|record| record.has_password_of_redis());
+    if !had_password || settings.reset_default_user {
+        return Ok(());
+    }
+
+    let users = settings.users_file.as_deref().map(file::read).transpose()?;
+    let configured = Configured { users, ..with_password(settings.requirepass.as_deref()) };
+    if configured.needs_password() || !UserTable::of(&node.users()).is_open(settings) {
+        return Ok(());
+    }
+    Err(DROPS_PASSWORD.to_owned())
+}
+
+/// Notes the password that `CONFIG REWRITE` has written to the configuration of `redis-server`.
+pub(crate) async fn note_rewritten_password(shared: &Shared) {
     let settings = shared.settings();
-    let had_password = shared.acl.record.lock().as_ref().is_some_and(Record::has_password_of_redis);
-    had_password
-        && !configured.needs_password()
-        && !settings.reset_default_user
-        && shared.acl.table().is_open(&settings)
+    if settings.starts_with_configured_users {
+        let configured = with_password(settings.requirepass.as_deref());
+        update_record(shared, |record| record.note_of_redis(&configured)).await;
+    }
+}
+
+fn stored_record(node: &Node) -> Result<Option<Record>, String> {
+    let stored = node.credentials_record().map_err(|error| error.to_string())?;
+    Ok(stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
 fn with_password(password: Option<&str>) -> Configured {

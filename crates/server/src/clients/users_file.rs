@@ -6,9 +6,9 @@ use crate::acl::{DEFAULT, UserTable, file, hash};
 use crate::settings::ChangedConfiguration;
 use crate::shared::Shared;
 use kvorum_model::{ErrorReply, Reply};
+use kvorum_node::spawn_blocking;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use tokio::task::spawn_blocking;
 
 /// Reads and parses a users file on a blocking thread.
 pub(super) async fn read(path: &Path) -> Result<FileUsers, String> {
@@ -103,6 +103,7 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     let saves_users = settings.has_users_in_configuration && users_differ(shared, &table).await;
     changed.users = saves_users.then(|| table.lines(&settings).into_iter().map(Vec::from).collect());
     let reply = shared.rewrite_settings(changed).await?;
+    super::credentials::note_rewritten_password(shared).await;
 
     shared.acl.has_rewritten_users.fetch_or(saves_users, Relaxed);
     Ok(reply)

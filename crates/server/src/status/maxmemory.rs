@@ -3,7 +3,9 @@
 
 use super::configuration::set_bytes;
 use crate::shared::Shared;
-use kvorum_node::{Error, Eviction, MAX_SIZE_MIN_BYTES, NamespaceChange, NamespaceId, NamespaceSettings};
+use kvorum_node::{
+    Error, Eviction, MAX_SIZE_MIN_BYTES, NamespaceChange, NamespaceId, NamespaceSettings, database_number,
+};
 
 pub(super) const LIMIT: &str = "maxmemory";
 pub(super) const POLICY: &str = "maxmemory-policy";
@@ -16,11 +18,21 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static str> {
     NAMES.into_iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// Fails if `changes` give the numbered database `name` limits that the next start would replace by those of a cache.
+/// Fails if the numbered database `name` is a cache, and `changes` give it another limit or protect it from eviction. The
+/// next start would give it the settings of the configuration again, and evict its keys.
 pub(crate) fn check_lasting(shared: &Shared, name: &str, changes: &[NamespaceChange]) -> Result<(), Error> {
-    let is_limit = |change| matches!(change, &NamespaceChange::BytesMax(_) | &NamespaceChange::Eviction(_));
-    let is_database = shared.node.namespace(name.as_bytes()).is_some_and(|id| id.number().is_some());
-    if shared.settings().starts_databases_as_caches && is_database && changes.iter().any(is_limit) {
+    if !shared.settings().limits_all_databases || database_number(name).is_none() {
+        return Ok(());
+    }
+
+    let (bytes_max, policy) = of(shared, shared.node.namespace(name.as_bytes()).unwrap_or(NamespaceId::ZERO));
+    let would_be_undone = |change: &NamespaceChange| match *change {
+        NamespaceChange::BytesMax(bytes) => bytes.unwrap_or(0) != bytes_max,
+        NamespaceChange::Eviction(new) => new != policy && new != Eviction::AllKeysLru,
+        _ => false,
+    };
+    let is_cache = bytes_max > 0 && !policy.is_off();
+    if is_cache && changes.iter().any(would_be_undone) {
         return Err(Error::Invalid(format!(
             "each start gives database {name} the configured {LIMIT} and its policy: use CONFIG SET, or a named namespace"
         )));

@@ -463,6 +463,18 @@ fn the_log_follows_appendonly_while_the_server_runs() {
     assert_eq!(directory.saved_value("--appendonly yes"), "new");
 }
 
+/// Regression test: the stop failed for a snapshot that the settings no longer asked for.
+#[test]
+fn a_log_that_is_switched_off_needs_no_snapshot() {
+    let directory = Directory::new();
+    let server = directory.start("--appendonly yes --save");
+    for command in ["config set appendonly no", "namespace create shop", "-n shop set k v"] {
+        assert_eq!(directory.cli(command), "OK");
+    }
+    assert!(server.stop(Signal::TERM));
+    assert!(!directory.path(MANIFEST).exists());
+}
+
 /// Regression test: a trial beside a running Redis deleted the file to which that was appending.
 #[cfg(target_os = "linux")]
 #[test]

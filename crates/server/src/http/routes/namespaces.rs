@@ -6,6 +6,7 @@ use crate::http::conditions::Conditions;
 use crate::http::permit::Caller;
 use crate::http::upload::{Numbers, Upload, collect_json};
 use crate::shared::Shared;
+use crate::status::maxmemory;
 use hyper::header::IF_MATCH;
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
@@ -79,6 +80,7 @@ pub(crate) async fn one(
         return Err(ShortResponse::text(StatusCode::PRECONDITION_FAILED, error.to_string()));
     }
 
+    maxmemory::check_lasting(shared, name, &changes).map_err(|error| response_to(&error))?;
     let (status, info) = match known {
         Some(known) => {
             if has_other_layout(&known) {
@@ -87,8 +89,6 @@ pub(crate) async fn one(
                 );
                 return Err(ShortResponse::text(StatusCode::CONFLICT, text));
             }
-            crate::status::maxmemory::check_lasting(shared, name, &changes)
-                .map_err(|error| response_to(&error))?;
             let event = caller.event("namespace_changed").with("namespace", name.as_bytes());
             (StatusCode::OK, shared.audit.change(event, namespaces.set(name, changes)).await)
         }

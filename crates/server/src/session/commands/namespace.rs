@@ -30,14 +30,15 @@ pub(crate) async fn namespace_command(shared: &Shared, command: SessionCommand, 
 async fn change(shared: &Shared, command: SessionCommand, args: Args<'_>) -> Result<(), Error> {
     let name = text(args.at(2))?;
     let namespaces = shared.node.namespaces();
+    if matches!(command, SessionCommand::NamespaceDrop) {
+        return namespaces.drop(name).await;
+    }
+
+    let changes = changes(args)?;
+    maxmemory::check_lasting(shared, name, &changes)?;
     match command {
-        SessionCommand::NamespaceDrop => namespaces.drop(name).await,
-        SessionCommand::NamespaceSet => {
-            let changes = changes(args)?;
-            maxmemory::check_lasting(shared, name, &changes)?;
-            namespaces.set(name, changes).await.map(drop)
-        }
-        _ => namespaces.create(name, NamespaceSettings::from_changes(&changes(args)?)?).await.map(drop),
+        SessionCommand::NamespaceSet => namespaces.set(name, changes).await.map(drop),
+        _ => namespaces.create(name, NamespaceSettings::from_changes(&changes)?).await.map(drop),
     }
 }
 
