@@ -14,6 +14,7 @@
 //! ```
 
 use crate::pace::QUICK_MICROS;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_engine::{
     Attributes, Batch, Commit, Direction, Durability, Error, Store, Tree, TreeSettings, View,
 };
@@ -190,7 +191,7 @@ impl LogTree {
 
     /// Waits, on a thread that may block, for a write that started at `began`, and records its latency.
     pub(crate) async fn wait_until_durable(&self, commit: Commit, began: Instant) -> io::Result<()> {
-        let waited = tokio::task::spawn_blocking(move || commit.wait()).await;
+        let waited = spawn_blocking(move || commit.wait()).await;
         self.record_sync_latency(began);
         waited.map_err(io::Error::other)?.map_err(io::Error::other)
     }

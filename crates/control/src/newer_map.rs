@@ -13,6 +13,7 @@ use crate::log_tree::{FETCHED, LogTree};
 use crate::map::Map;
 use crate::message::{Call, decode, encode};
 use crate::state_machine::publish;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use std::io;
@@ -89,7 +90,7 @@ impl Inner {
             *stored_version = map.version;
             Ok(())
         };
-        tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
+        spawn_blocking(write).await.map_err(io::Error::other)?
     }
 
     /// Records the version of the map that a heartbeat has announced.

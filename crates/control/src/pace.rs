@@ -11,6 +11,7 @@
 //! heartbeat interval   unchanged
 //! ```
 
+use kvorum_catalog::tasks::Boxed;
 use openraft::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 use std::cell::Cell;
@@ -213,6 +214,8 @@ impl AsyncRuntime for PacedRuntime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
+        // Tokio's code for running a task is compiled once for each type of future.
+        let future: Boxed<'static, T::Output> = Box::pin(future);
         TokioRuntime::spawn(future)
     }
 

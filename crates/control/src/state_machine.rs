@@ -8,6 +8,7 @@ use crate::raft::{Entry, LogId, Membership, Snapshot, SnapshotMeta, StoredMember
 use crate::raft_message::SnapshotHeader;
 use futures::{Stream, TryStreamExt};
 use kvorum_catalog::reach;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_engine::Batch;
 use kvorum_sync::StoreId;
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -233,7 +234,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let log_tree = self.log_tree.clone();
-        tokio::task::spawn_blocking(move || load_snapshot(&log_tree)).await.map_err(io::Error::other)?
+        spawn_blocking(move || load_snapshot(&log_tree)).await.map_err(io::Error::other)?
     }
 }
 

@@ -29,7 +29,7 @@ use crate::status::history::{HISTORY_BYTES_MAX, History};
 use bytes::Bytes;
 use kvorum_model::{Audience, ErrorReply, Publication, Reply};
 use kvorum_node::certificates::Certificates;
-use kvorum_node::{Durability, NamespaceId, Node};
+use kvorum_node::{Durability, NamespaceId, Node, spawn_blocking};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -381,7 +381,7 @@ impl Shared {
     pub(crate) async fn rewrite_settings(&self, changed: ChangedConfiguration) -> Result<Reply, ErrorReply> {
         let live = self.settings.clone();
         let durability = self.node.durability();
-        let rewritten = tokio::task::spawn_blocking(move || {
+        let rewritten = spawn_blocking(move || {
             let rewrite = live.rewrite.get().ok_or("The server is running without a config file")?;
             rewrite(&live.now(), durability, &changed).map_err(|why| format!("Rewriting config file: {why}"))
         });

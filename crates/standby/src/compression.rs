@@ -7,6 +7,7 @@
 
 use crate::connection::REPLY_BYTES_MAX;
 use bytes::Bytes;
+use kvorum_catalog::tasks::spawn_blocking;
 
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
@@ -45,7 +46,7 @@ async fn run(bytes: Bytes, work: fn(&Bytes) -> Option<Bytes>) -> Option<Bytes> {
     if bytes.len() < BLOCKING_BYTES_MIN {
         return work(&bytes);
     }
-    tokio::task::spawn_blocking(move || work(&bytes)).await.ok()?
+    spawn_blocking(move || work(&bytes)).await.ok()?
 }
 
 /// Returns `None` only if the node is stopping.

@@ -1,6 +1,7 @@
 //! A connection to a node of another cluster, over the Redis protocol.
 
 use bytes::Bytes;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_model::{ErrorReply, STRING_BYTES_MAX};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,8 +63,7 @@ impl Connection {
         credentials: Credentials,
     ) -> io::Result<Connection> {
         // The callback reads the current login, and may block.
-        let login =
-            tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await?.map_err(io::Error::other)?;
+        let login = spawn_blocking(move || credentials.0(uses_tls)).await?.map_err(io::Error::other)?;
         timeout(CONNECT_TIMEOUT, Connection::log_in(host, *port, uses_tls, namespace, login)).await?
     }
 

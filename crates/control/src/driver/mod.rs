@@ -23,7 +23,7 @@ use crate::planner::PlannerConfig;
 use crate::raft;
 use crate::received_claims::ReceivedClaims;
 use crate::state_machine::{Raft, StateMachine};
-use kvorum_catalog::tasks::spawn;
+use kvorum_catalog::tasks::{spawn, spawn_blocking};
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -152,7 +152,7 @@ impl Control {
         // This clone holds the channel open if openraft stops and drops the state machine's sender.
         let map_sender = sender.clone();
         let store = parts.store.clone();
-        let opened = tokio::task::spawn_blocking(move || open(&store, parts.me, parts.boot, sender)).await;
+        let opened = spawn_blocking(move || open(&store, parts.me, parts.boot, sender)).await;
         let mut opened = opened.map_err(io::Error::other)??;
 
         let given = parts.bootstrap.addresses();

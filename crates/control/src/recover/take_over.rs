@@ -18,6 +18,7 @@ use crate::message::{Call, decode, encode};
 use crate::raft::{Entry, LogId, Membership, Vote};
 use crate::state_machine::{StateMachine, snapshot_of};
 use kvorum_catalog::reach;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_sync::StoreId;
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
@@ -176,7 +177,7 @@ impl Inner {
             StateMachine::open(log_tree, unwatched).map(|machine| machine.reaches(&map, entries))
         };
 
-        let replayed = tokio::task::spawn_blocking(replay).await.map_err(|error| error.to_string())?;
+        let replayed = spawn_blocking(replay).await.map_err(|error| error.to_string())?;
         replayed.map_err(|error| error.to_string())
     }
 }

@@ -11,6 +11,7 @@ use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub async fn load_records(local: &Arc<LocalStore>, shards: impl Iterator<Item = 
 
     // If this fails, the records are read from the disk under the latch.
     let local = Arc::clone(local);
-    _ = tokio::task::spawn_blocking(move || load(&local, shards.into_iter())).await;
+    _ = spawn_blocking(move || load(&local, shards.into_iter())).await;
 }
 
 /// Brings the records of `shards` into the block cache. Blocks.

@@ -8,7 +8,7 @@
 use crate::node::{Inner, Node};
 use crate::runtime::Cluster;
 use bytes::Bytes;
-use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::tasks::{Boxed, join, spawn_blocking};
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{CallError, Channel};
 use parking_lot::RwLock;
@@ -101,7 +101,7 @@ pub(crate) fn is_question(body: &[u8]) -> bool {
 /// Handles a request from another node's server.
 pub(crate) async fn answer(inner: Arc<Inner>, body: Bytes) -> Result<Bytes, String> {
     // The handler may read system files, which must not block the peer network threads.
-    let answering = tokio::task::spawn_blocking(move || {
+    let answering = spawn_blocking(move || {
         let answer = inner.server_answers.0.read().clone().ok_or("its server is not running")?;
         answer(body.get(1..).unwrap_or_default())
     });

@@ -10,6 +10,7 @@ use super::gateway::interruption::refuse_next;
 use super::reply_limit::{ReplyLimit, discard_reads};
 use crate::node::Node;
 use crate::runtime::now;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_catalog::{Commit, Error, NamespaceId, offload};
 use kvorum_execute::disk::{Fetched, Prefetch};
 use kvorum_execute::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
@@ -281,7 +282,7 @@ impl Caller for Session {
         let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
 
-        let fetched = tokio::task::spawn_blocking(move || prefetch.run()).await;
+        let fetched = spawn_blocking(move || prefetch.run()).await;
         self.waits.read(begun);
         fetched.map_err(|error| Error::Storage(error.to_string()))
     }

@@ -3,6 +3,7 @@
 
 use super::Cluster;
 use super::own_thread::IS_RUNTIME_THREAD;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_execute::LocalStore;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, NotSent};
@@ -119,7 +120,7 @@ async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
     loop {
         cluster.signals.reconcile.notified().await;
 
-        let applying = tokio::task::spawn_blocking({
+        let applying = spawn_blocking({
             let cluster = Arc::clone(cluster);
             let local = Weak::clone(local);
             move || {

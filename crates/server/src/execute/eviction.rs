@@ -2,7 +2,7 @@
 
 use super::own::run_internal;
 use crate::shared::Shared;
-use kvorum_node::{EvictionStep, NamespaceId};
+use kvorum_node::{EvictionStep, NamespaceId, spawn_blocking};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ async fn evict(shared: Arc<Shared>, namespace: NamespaceId, scans: Arc<Semaphore
         let permit = scans.acquire().await;
         // The node lists a watched step as a problem unless its guard is dropped in time.
         let search = shared.node.watch_step("the search for keys to evict");
-        let stepped = tokio::task::spawn_blocking(move || (evictor.step(), evictor)).await;
+        let stepped = spawn_blocking(move || (evictor.step(), evictor)).await;
         drop(search);
         drop(permit);
 

@@ -8,7 +8,7 @@ use super::own::run_internal;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::Reply;
-use kvorum_node::NamespaceId;
+use kvorum_node::{NamespaceId, spawn_blocking};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,7 +74,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 async fn expired_keys(shared: &Shared) -> Vec<Key> {
     let _step = shared.node.watch_step("the search for expired keys");
     let node = shared.node.clone();
-    let Ok(found) = tokio::task::spawn_blocking(move || node.expired_keys()).await else { return Vec::new() };
+    let Ok(found) = spawn_blocking(move || node.expired_keys()).await else { return Vec::new() };
 
     found.unwrap_or_else(|error| {
         tracing::warn!("cannot find expired keys to send notifications for: {error}");

@@ -6,7 +6,7 @@ use crate::memory::Reservation;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use hyper::body::{Frame, SizeHint};
 use kvorum_node::backup::Backup;
-use kvorum_node::{Error, Range};
+use kvorum_node::{Error, Range, spawn_blocking};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -99,7 +99,7 @@ async fn next(source: Source) -> Next {
         Source::Events(mut events) => (events.next().await.map(Ok), Some(Source::Events(events))),
         Source::Text(mut text) => (text.next().map(Ok), Some(Source::Text(text))),
         Source::Backup(mut backup) => {
-            let read = tokio::task::spawn_blocking(move || (backup.next_piece(), backup)).await;
+            let read = spawn_blocking(move || (backup.next_piece(), backup)).await;
             match read {
                 Ok((piece, backup)) => (piece.transpose(), Some(Source::Backup(backup))),
                 Err(error) => (Some(Err(Error::Storage(format!("cannot read the backup: {error}")))), None),

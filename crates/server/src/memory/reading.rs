@@ -1,7 +1,7 @@
 //! Disk reads for clients: on threads that may block, within the memory limit of the connections.
 
 use crate::memory::{Account, Memory, Reservation};
-use kvorum_node::{Fetched, Prefetch};
+use kvorum_node::{Fetched, Prefetch, spawn_blocking};
 use std::io;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -34,7 +34,7 @@ pub(crate) async fn read(
     let (_wanted, mut given_up) = oneshot::channel::<()>();
     let mut reservation = Reservation::new(memory, account);
     let runtime = Handle::current();
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = spawn_blocking(move || {
         // The callback receives the bytes read so far, and returns whether the read should continue.
         let fetched = prefetch.run_while(&mut |bytes| {
             if bytes < FREE_BYTES {

@@ -3,7 +3,7 @@
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use kvorum_model::{CommandSpec, Reply};
-use kvorum_node::PAGE_BYTES;
+use kvorum_node::{PAGE_BYTES, spawn_blocking};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Pipeline {
             let mut page = vec![0; (length - offset).min(PAGE_BYTES as u64) as usize];
             let read = move || file.read_exact_at(&mut page, offset).map(|()| page);
 
-            wire.send(tokio::task::spawn_blocking(read).await??)?;
+            wire.send(spawn_blocking(read).await??)?;
             wire.finish().await?;
         }
         Ok(())
@@ -54,7 +54,7 @@ impl Pipeline {
 
         loop {
             let piece;
-            (piece, backup) = tokio::task::spawn_blocking(move || (backup.next_piece(), backup)).await?;
+            (piece, backup) = spawn_blocking(move || (backup.next_piece(), backup)).await?;
             let piece = piece.inspect_err(|error| tracing::warn!("cannot send a backup: {error}"));
             let Some(piece) = piece.map_err(io::Error::other)? else { break };
 

@@ -6,7 +6,7 @@ use crate::base::process;
 use crate::shared::Shared;
 use crate::status::maxmemory;
 use kvorum_model::{Args, CommandSpec, MODULE_VERSION, MODULES, Run, SessionCommand};
-use kvorum_node::{Census, NamespaceId, NodeStats};
+use kvorum_node::{Census, NamespaceId, NodeStats, spawn_blocking};
 use std::cell::LazyCell;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -106,7 +106,7 @@ pub(crate) async fn count_keys(shared: &Shared) {
 
     let node = shared.node.clone();
     // If counting fails, the previous key count stays in use.
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || node.count_keys()).await {
+    if let Ok(Err(error)) = spawn_blocking(move || node.count_keys()).await {
         tracing::debug!(%error, "cannot count the keys");
     }
 }

@@ -7,7 +7,7 @@ use crate::site::{Result, Site, UserRules, failure, text_of};
 use crate::target::Target;
 use crate::task::Task;
 use bytes::Bytes;
-use kvorum_catalog::tasks::Boxed;
+use kvorum_catalog::tasks::{Boxed, spawn_blocking};
 use kvorum_node::{Text, reach};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +77,7 @@ impl Task<'_> {
         let credentials = self.site.credentials.clone();
         let uses_tls = peer.address.uses_tls;
         // The callback reads the current login, and may block.
-        let login = tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await.map_err(failure)?;
+        let login = spawn_blocking(move || credentials.0(uses_tls)).await.map_err(failure)?;
         let login_user = login.map_err(failure)?.user.map(|user| Text::of(user.as_bytes()));
 
         Ok([Text::of(b"default")]

@@ -5,6 +5,7 @@ use crate::base::paths::ExecutionPath;
 use crate::evaluate::SnapshotView;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::{Sequence, Snapshot, Tree};
 use kvorum_model::{Args, CommandSpec, LongReply, Reply, Stop};
@@ -101,7 +102,7 @@ impl State {
 
 /// Runs `read` on a thread that may wait for the disk.
 pub async fn blocking<R: Send + 'static>(read: impl FnOnce() -> R + Send + 'static) -> Result<R> {
-    tokio::task::spawn_blocking(read).await.map_err(|error| Error::Storage(error.to_string()))
+    spawn_blocking(read).await.map_err(|error| Error::Storage(error.to_string()))
 }
 
 /// The replies that other nodes are fetching. Ids are random, so that an id from before a restart does not

@@ -7,7 +7,7 @@ use super::scan::unexpected_reply;
 use crate::available;
 use crate::node::Node;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use kvorum_catalog::tasks::Boxed;
+use kvorum_catalog::tasks::{Boxed, spawn_blocking};
 use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_control::Map;
 use kvorum_engine::{Sequence, Snapshot};
@@ -76,7 +76,7 @@ impl Node {
     ) -> Result<FolderPage, ErrorReply> {
         let node = self.clone();
         let query = query.clone();
-        let reading = tokio::task::spawn_blocking(move || node.read_folders(namespace, &query, &snapshot));
+        let reading = spawn_blocking(move || node.read_folders(namespace, &query, &snapshot));
         let read = reading.await.unwrap_or_else(|error| Err(Error::Storage(error.to_string())));
         let (page, depends_on) = read.map_err(|error| error.error_reply())?;
 

@@ -10,6 +10,7 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::Error;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_engine::{Found, Snapshot, Tree, View};
 use kvorum_execute::codec::DecodeError;
 use kvorum_execute::idempotency::{OWN_MS, incomplete_key};
@@ -113,7 +114,7 @@ impl LeaderExecutor<'_> {
             return NotExecuted::Retry(Hindrance::Unconfirmed).answer(1);
         }
 
-        match tokio::task::spawn_blocking(move || read_records(&tree, &snapshot, &call, now_ms)).await {
+        match spawn_blocking(move || read_records(&tree, &snapshot, &call, now_ms)).await {
             Ok(Ok(recorded)) => recorded,
             // Another replica may be about to take over from a damaged one.
             Ok(Err(_)) if self.is_damaged() => NotExecuted::Retry(Hindrance::Damaged).answer(1),

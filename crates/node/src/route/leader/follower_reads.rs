@@ -7,6 +7,7 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_catalog::{NamespaceId, ShardRange, has_test_mutation};
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_execute::commit_records::may_have_prepares;
@@ -226,7 +227,7 @@ impl FollowerSnapshot {
             snapshot.evaluate(spec, Args::new(&words), seed, may_block).map_err(|AtLeader| ())
         };
 
-        match tokio::task::spawn_blocking(read).await.ok()?.ok()? {
+        match spawn_blocking(read).await.ok()?.ok()? {
             Ok(reply) => Some(reply),
             Err(Stop::Error(error)) => Some(Reply::Error(error)),
             Err(Stop::WouldRead | Stop::TooLong) => None,

@@ -9,6 +9,7 @@ use crate::route::wire::commit_messages::CommitReply;
 use crate::route::wire::hindrance::Hindrance;
 use bytes::Bytes;
 use kvorum_catalog::keys::KeyKind;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_catalog::{Error, ShardId, ShardRange, reach};
 use kvorum_commit::GrantId;
 use kvorum_engine::View;
@@ -126,7 +127,7 @@ impl LeaderExecutor<'_> {
         let namespace = self.namespace;
         let shard = self.shard;
         let query = query.clone();
-        let answer = tokio::task::spawn_blocking(move || {
+        let answer = spawn_blocking(move || {
             LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS)
                 .ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?
                 .query_blocking(grant, &query)

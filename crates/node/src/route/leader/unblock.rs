@@ -8,6 +8,7 @@ use crate::route::wire::forward_codec::CommandOutcome;
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::Error;
+use kvorum_catalog::tasks::spawn_blocking;
 use kvorum_execute::disk::{Fetched, Prefetch, Work};
 use kvorum_model::Reply;
 use kvorum_replica::ShardReplica;
@@ -101,7 +102,7 @@ impl LeaderExecutor<'_> {
         // If this future is dropped, the guard tells a long command that its result is no longer wanted.
         let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
-        let reading = tokio::task::spawn_blocking(move || prefetch.run());
+        let reading = spawn_blocking(move || prefetch.run());
         let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
         if fetched.long.has_run() {
             Box::pin(self.await_capacity()).await;

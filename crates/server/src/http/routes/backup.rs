@@ -14,6 +14,7 @@ use crate::shared::Shared;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use kvorum_node::backup::Held;
+use kvorum_node::spawn_blocking;
 
 /// Creates a backup and streams it. The body lists the hashes of the files that the client already has, whose contents
 /// are left out. With `partial=true`, shards without a leader are left out too, instead of failing the backup. The
@@ -30,7 +31,7 @@ pub(crate) async fn take(
     let node = shared.node.clone();
     let take =
         move || if allow_partial { node.partial_backup_without(&held) } else { node.backup_without(&held) };
-    let taken = tokio::task::spawn_blocking(take).await.map_err(|error| {
+    let taken = spawn_blocking(take).await.map_err(|error| {
         ShortResponse::text(StatusCode::INTERNAL_SERVER_ERROR, format!("the backup failed: {error}"))
     })?;
     let Some(backup) = taken.map_err(|error| ShortResponse::of(&error))? else {

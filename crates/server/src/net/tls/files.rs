@@ -4,6 +4,7 @@
 use super::{ClientTls, TlsSettings};
 use crate::shared::Shared;
 use kvorum_node::certificates::ValidatedCertificates;
+use kvorum_node::spawn_blocking;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -49,6 +50,6 @@ pub(crate) async fn check(
         *path = PathBuf::from(OsStr::from_bytes(file));
     }
 
-    let checked = tokio::task::spawn_blocking(move || ValidatedCertificates::load(settings)).await;
+    let checked = spawn_blocking(move || ValidatedCertificates::load(settings)).await;
     checked.unwrap_or_else(|error| Err(error.to_string())).map(Some)
 }

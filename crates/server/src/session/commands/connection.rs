@@ -6,7 +6,7 @@ use crate::base::snapshots::SaveAtStop;
 use crate::session::Session;
 use crate::status::info::REDIS_VERSION;
 use kvorum_model::{Args, ErrorReply, Reply, parse_i64};
-use kvorum_node::{NamespaceId, Node};
+use kvorum_node::{NamespaceId, Node, spawn_blocking};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -183,7 +183,7 @@ impl Session {
             }
         };
 
-        let saved = tokio::task::spawn_blocking(save).await.unwrap_or_else(|error| Err(error.to_string()));
+        let saved = spawn_blocking(save).await.unwrap_or_else(|error| Err(error.to_string()));
         saved.map_err(|why| ErrorReply::new(format!("ERR Errors trying to SHUTDOWN: {why}")))
     }
 

@@ -3,7 +3,7 @@
 use crate::session::Session;
 use crate::shared::Shared;
 use kvorum_model::{Args, ErrorReply, Reply};
-use kvorum_node::{Error, Node, Result};
+use kvorum_node::{Error, Node, Result, spawn_blocking};
 
 impl Session {
     /// `BGSAVE [SCHEDULE]`. No other kind of background job could delay the checkpoint, so
@@ -30,7 +30,7 @@ pub(crate) fn last_save(node: &Node) -> Reply {
 pub(crate) async fn save(shared: &Shared) -> Reply {
     let node = shared.node.clone();
     let write_dump = dump_writer(shared);
-    let saved = tokio::task::spawn_blocking(move || node.save_with(write_dump)).await;
+    let saved = spawn_blocking(move || node.save_with(write_dump)).await;
     match saved.map(check_started) {
         Ok(Ok(())) => Reply::Ok,
         Ok(Err(error)) => Reply::Error(error),

@@ -2,8 +2,8 @@
 
 use crate::session::Session;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, find};
-use kvorum_node::Error;
 use kvorum_node::backup::Backup;
+use kvorum_node::{Error, spawn_blocking};
 use std::fs::File;
 
 /// A replica would replace its data with the snapshot, and then wait in vain for the writes.
@@ -37,7 +37,7 @@ impl Session {
         }
 
         let node = self.shared.node.clone();
-        let taken = tokio::task::spawn_blocking(move || node.backup()).await;
+        let taken = spawn_blocking(move || node.backup()).await;
         let backup = match taken
             .map_err(|error| ErrorReply::new(format!("ERR the backup failed: {error}")))?
         {
@@ -70,7 +70,7 @@ impl Session {
 
         self.shared.audit.add(self.event("backup"));
         let node = self.shared.node.clone();
-        let created = tokio::task::spawn_blocking(move || snapshots.create(&node)).await;
+        let created = spawn_blocking(move || snapshots.create(&node)).await;
         let created = created.unwrap_or_else(|error| Err(error.to_string()));
         created.map_err(|why| ErrorReply::new(format!("ERR {why}")))
     }

@@ -8,6 +8,7 @@ pub(crate) use ring::{HISTORY_BYTES_MAX, History, LatestPoint, POINTS_MAX};
 pub(crate) use series::{SERIES, last};
 
 use crate::shared::Shared;
+use kvorum_node::spawn_blocking;
 use series::SeriesSnapshot;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         steps.tick().await;
         let shared = Arc::clone(&shared);
         // Sampling reads system files, so it may block.
-        let sampling = tokio::task::spawn_blocking(move || {
+        let sampling = spawn_blocking(move || {
             record_sample(&shared);
             count_keys(&shared, next_count_at)
         });
