@@ -98,7 +98,10 @@ pub(crate) fn serve(
     let served = bound
         .logging(log::last_lines())
         .tidying(allocator::collect)
-        .run_announcing(node.clone(), || announce(lines, &node, redis.as_deref_mut(), running, began))
+        .run_announcing(
+            node.clone(),
+            Box::new(|| announce(lines, &node, redis.as_deref_mut(), running, began)),
+        )
         .map_err(|error| error.to_string());
 
     drop((scheduled_backups, scheduled_saves));

@@ -241,14 +241,14 @@ impl Bound {
     /// Serves `node` until `SHUTDOWN` or the shutdown handle stops the server, then replies to the commands
     /// already read and closes the connections. Blocks the calling thread. The node stays open.
     pub fn run(self, node: Node) -> Result<(), ServeError> {
-        self.run_announcing(node, || Ok(()))
+        self.run_announcing(node, Box::new(|| Ok(())))
     }
 
     /// Like [`Bound::run`], and calls `announce` once the users have been accepted. Its error ends the server.
     pub fn run_announcing(
         mut self,
         node: Node,
-        announce: impl FnOnce() -> Result<(), String>,
+        announce: Box<dyn FnOnce() -> Result<(), String> + '_>,
     ) -> Result<(), ServeError> {
         let audit = match self.audit.take() {
             Some(opened) => opened,
