@@ -115,7 +115,7 @@ impl Control {
             changes.push(Change::SetNode { store, from: map.state(store), to: NodeState::Left });
         }
         if !changes.is_empty() {
-            // The recovery may lose writes, so nobody who has read a history may continue it.
+            // The recovery may lose writes, so no reader of a history may continue it.
             changes.extend(notices_to_followers(&map));
             return changes;
         }

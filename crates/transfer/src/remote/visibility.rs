@@ -1,8 +1,7 @@
 //! Finds out whether Kvorum hides keys from the user of a connection, which its scans and its change feed do silently.
 
 use super::client::Client;
-use super::connection::refusable;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// The number of databases that every Kvorum has.
 const BUILT_IN_DATABASES: u8 = 16;
@@ -16,9 +15,13 @@ pub(crate) fn hidden_keys(
     // Only a pattern that covers the whole prefix matches a random ending.
     let key = [prefix, format!("{:016x}", fastrand::u64(..)).as_bytes()].concat();
     for namespace in namespaces {
-        let reply = refusable(client.call(namespace, &[b"PTTL", &key]))?;
-        if reply.is_err_and(|why| why.contains("No permissions to access a key")) {
-            return Ok(Some("warning: the keys that this user may not read are left out".to_owned()));
+        match client.call(namespace, &[b"PTTL", &key]) {
+            Err(Error::Refused(why)) if why.contains("No permissions to access a key") => {
+                return Ok(Some("warning: the keys that this user may not read are left out".to_owned()));
+            }
+            // A node checks the permissions before it redirects a client.
+            Ok(_) | Err(Error::Refused(_) | Error::Moved(_)) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(None)
