@@ -8,6 +8,7 @@ use kvorum_node::{
     Commit, Durability, NamespaceId, Node, NodeParts, NodeSettings, Request, Result, Session, Step,
     TransactionOutcome, Watched,
 };
+use kvorum_testkit::until_some;
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -90,19 +91,28 @@ impl Client {
             commands.iter().map(|words| words.iter().map(Vec::as_slice).collect()).collect();
         let requests: Vec<_> = words.iter().map(|words| request(self.namespace, words)).collect();
         let mut replies = Vec::new();
-        let mut done = 0;
-        while done < requests.len() {
-            let progress = self.node.execute(&mut self.session, &requests[done..], &mut replies);
-            done += progress.executed;
-            assert_eq!(replies.len(), done);
+        // A write that waits for the keys of another client is blocked until their hold lapses.
+        until_some("the pipeline has ended", || self.advance(&requests, &mut replies).transpose())?;
+        Ok(replies.into_iter().map(unpacked).collect())
+    }
+
+    /// Makes a limited number of attempts at the requests that have no reply yet. Returns `None` if some remain.
+    fn advance(&mut self, requests: &[Request<'_>], replies: &mut Vec<Reply>) -> Result<Option<()>> {
+        for _ in 0..10_000 {
+            let done = replies.len();
+            if done == requests.len() {
+                return Ok(Some(()));
+            }
+
+            let progress = self.node.execute(&mut self.session, &requests[done..], replies);
+            assert_eq!(replies.len(), done + progress.executed);
             progress.commit.map_or(Ok(()), Commit::wait)?;
             if let Some(prefetch) = progress.blocked {
                 self.fetches += 1;
-                assert!(self.fetches < 1_000_000, "does not end");
                 self.session.resume(prefetch.run());
             }
         }
-        Ok(replies.into_iter().map(unpacked).collect())
+        Ok(None)
     }
 
     pub(crate) fn run(&mut self, text: &str) -> Vec<Reply> {
