@@ -63,3 +63,4 @@ mod unready;
 mod upgrade;
 mod user_limits;
 mod users;
+mod whole_requests;

@@ -11,14 +11,13 @@ use crate::http::once::claim;
 use crate::http::permit::Caller;
 use crate::http::query::Query;
 use crate::http::text::{JsonText, text};
-use crate::http::trace;
 use crate::http::upload::{Upload, collect_long, must_be_json};
 use crate::memory::Reservation;
 use crate::shared::Shared;
 use bytes::Bytes;
 use hyper::header::HeaderMap;
 use hyper::{Response, StatusCode};
-use kvorum_model::{Code, Reply};
+use kvorum_model::Reply;
 use kvorum_node::{Consistency, NamespaceId};
 use serde_json::{Map, json};
 
@@ -56,7 +55,7 @@ fn job_in_database_zero(shared: &Shared) -> Job<'static> {
     Job::in_order(database(shared), Consistency::default())
 }
 
-/// Handles `POST /set` with `{"key": "value", …}`, which sets keys in database 0, atomically where possible, and
+/// Handles `POST /set` with `{"key": "value", …}`, which sets all these keys in database 0 or none, and
 /// responds with their versions. A body in the form of a response of `GET /get` is a conditional write of that one key
 /// instead.
 pub(crate) async fn set(
@@ -84,40 +83,17 @@ pub(crate) async fn set(
     let commands: Vec<_> = commands.iter().map(<[_; 3]>::as_slice).collect();
 
     let database = database(shared);
-    let mut shards = entries.keys().map(|key| database.index_of(key.as_bytes()));
-    let first = shards.next();
-    // Set the keys in one transaction if they share a shard, the node is standalone, or an idempotency key
-    // covers the request. Otherwise each key is set separately.
-    let atomically = id.is_some() || shared.node.is_standalone() || shards.all(|shard| Some(shard) == first);
-    let transaction = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
-
     // Reserve the idempotency key, if any, for these commands. That fails if a different request has used it.
     claim(shared, id, database, &commands, &[]).await?;
-    let job = if atomically { transaction } else { job_in_database_zero(shared) };
+    let job = Job { request_id: id, ..Job::atomically(database, Consistency::default()) };
     let replies = run(shared, job, &commands).await?.unwrap_or_default();
 
     let mut versions = Map::new();
-    let mut errors = Map::new();
-    for ((key, _), reply) in entries.iter().zip(&replies) {
-        match reply {
-            Reply::Bulk(version) => versions.insert(key.clone(), text(version).into()),
-            Reply::Error(error) if !atomically => {
-                // Unknown outcomes are usually recorded for responses with the status 504, but this one will have 200.
-                if error.code() == Code::Unknown {
-                    shared.command_stats.unknown_outcomes.record(1, error.text(), &trace::current());
-                }
-                errors.insert(key.clone(), error.text().into())
-            }
-            other => return Err(error_response(other)),
-        };
+    for (key, reply) in entries.keys().zip(&replies) {
+        let Reply::Bulk(version) = reply else { return Err(error_response(reply)) };
+        versions.insert(key.clone(), text(version).into());
     }
-
-    let answer = if errors.is_empty() {
-        json!({ "versions": versions })
-    } else {
-        json!({ "versions": versions, "errors": errors })
-    };
-    Ok(ShortResponse::json(StatusCode::OK, &answer).into_response())
+    Ok(ShortResponse::json(StatusCode::OK, &json!({ "versions": versions })).into_response())
 }
 
 /// Handles a `POST /set` whose body is an earlier response of `GET /get` with a changed value. Writes only if
